@@ -31,14 +31,18 @@ use crate::{
 /// after an error.
 ///
 /// The member keeps the snapshot until no page was read for 60 s, or the scan is dropped before its
-/// last page. All snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond
-/// that, it drops those of finished scans, and then those whose next page is due first: 2 s after a
-/// first page, or 10 s after a later one. A member without the snapshot, such as the next one after
-/// a failover, rebuilds it from its history.
+/// last page. A member keeps at most 1,024 snapshots, which together hold at most about one copy of
+/// the tree plus 64 MiB. Beyond that, it drops those of finished scans, and then those whose next
+/// page is due first: 2 s after a first page, or 10 s after a later one. A member without the
+/// snapshot, such as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`] if its snapshot must be rebuilt and the history no
-/// longer reaches back to it, if the scan fails over to a member of an earlier release, or if the
-/// caller loses the permission to read a descendant whose children are being scanned or come next.
+/// The scan fails with [`OpError::ScanExpired`] in these cases:
+///
+/// - Its snapshot must be rebuilt, and more than 10,000 changes have followed it, or the history no
+///   longer reaches back to it.
+/// - It fails over to a member of an earlier release.
+/// - The caller loses the permission to read a descendant whose children are being scanned or come
+///   next.
 pub struct Scan {
     source: Arc<PageSource>,
     /// The number of children within the bounds, if the list has asked for it.

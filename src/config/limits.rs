@@ -297,8 +297,9 @@ settings! {
     /// larger, its size is used instead. Default: 128 MiB.
     ///
     /// This size counts only the data of the entries, which take more space on disk. With the
-    /// default, an earlier snapshot is taken once the log on disk has grown by both 8 MiB and twice
-    /// the last snapshot, at most every 10 s. With another value, that earlier snapshot also waits
+    /// default, an earlier snapshot is taken once the log on disk has grown by twice the last
+    /// snapshot or by three quarters of the size above, whichever is less. That snapshot needs a
+    /// growth of at least 8 MiB, and is taken at most every 10 s. With another value, it also waits
     /// until the log on disk has grown by that value, and is taken at most every 10 minutes.
     snapshot_log_bytes: usize = 128 << 20, "snapshot log bytes", 1 << 10..=1 << 40;
     /// Size of a snapshot chunk, in bytes. Default: 64 KiB.

@@ -23,12 +23,11 @@ use crate::report::with_causes;
 
 /// The jobs and servers of a service, which [`run`](Self::run) stops in the right order.
 ///
-/// | step | after the signal | after the end of a job or a server |
-/// |---|---|---|
-/// | 1 | The servers get [3 s](Self::drain_timeout) to finish their requests. | the same |
-/// | 2 | The jobs get notice, and move to other instances. | the same, for at most 8 s |
-/// | 3 | The member [shuts down](Member::shutdown). | It remains a member. |
-/// | result | `Ok` | [`RunError::TaskEnded`] |
+/// At the signal, the servers get [some time](Self::drain_timeout) to finish their requests. The
+/// jobs then get notice and move to other instances, and the member [shuts down](Member::shutdown).
+/// If a job or a server ends first, the servers and jobs stop in the same order, but the instance
+/// remains a member, and `run` returns [`RunError::TaskEnded`]. quorate's manual has the time of
+/// each step (docs/service.md, "Shutting down").
 ///
 /// With an anchor, a shutdown gives up the instance's vote and data. That is right for a pod that
 /// is being deleted. A process whose task has failed skips the shutdown, and restarts with its

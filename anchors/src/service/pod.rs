@@ -14,24 +14,19 @@ use crate::{KubernetesLease, report::with_causes};
 /// Returns the builder of this pod's member of the cluster `cluster`, with a [`KubernetesLease`] as
 /// its anchor. Call its methods to change or add options, and then [`Builder::start`].
 ///
-/// It reads these environment variables, which quorate's Helm chart sets:
+/// It reads the environment variables that quorate's Helm chart sets, and that quorate's manual
+/// lists (docs/service.md, "Starting"). `LEASE`, `DATA`, `POD_IP` and
+/// [`SECRET_FILE`](crate::secrets_from_env) are required. The Lease is created if it is missing.
+/// `CLUSTER_NAME` overrides `cluster`, and the cluster's name must never change.
 ///
-/// | variable | value | default |
-/// |---|---|---|
-/// | `LEASE` | the name of the Lease, which is created if it is missing | required |
-/// | `DATA` | a directory that outlives a restart of the container | required |
-/// | `POD_IP` | the pod's IPv4 or IPv6 address | required |
-/// | `SECRET_FILE` | see [`secrets_from_env`](crate::secrets_from_env) | required |
-/// | `PORT_MEMBERS` | the port for other members and for remote clients | 7001 |
-/// | `CLUSTER_NAME` | the name of the cluster, which must never change | the argument `cluster` |
-/// | `RECOVER_AFTER_SECONDS` | [`Builder::recover_after`]: 20 to 3600, or `off` | 20 |
-/// | `OUTLAST_OUTAGE_SECONDS` | [`Builder::outlast_anchor_outage`]: 0 to 3600 | 60 |
+/// `RECOVER_AFTER_SECONDS` sets [`Builder::recover_after`]: 20 to 3600, or `off`. Default: 20.
+/// `OUTLAST_OUTAGE_SECONDS` sets [`Builder::outlast_anchor_outage`]: 0 to 3600. Default: 60.
 ///
 /// **With the defaults, a cluster that has lost its quorum recovers by itself, and may lose data.**
 /// Two or more replicas serve through `OUTLAST_OUTAGE_SECONDS` without the API server. In return,
 /// if all voters are lost at once, no new pod is ready for [longer than
-/// that](Builder::outlast_anchor_outage). The default of `RECOVER_AFTER_SECONDS` also limits
-/// TTLs to 10 s, so raise it before you raise [`Builder::session_ttl`].
+/// that](Builder::outlast_anchor_outage). `RECOVER_AFTER_SECONDS` also limits TTLs, so raise it
+/// before you raise [`Builder::session_ttl`].
 ///
 /// For development, `STANDALONE=yes` selects [`Member::standalone`], which needs no other variable.
 /// It is refused beside `LEASE` or `POD_IP`, because every pod would then be the leader. Such a

@@ -12,16 +12,10 @@ use quorate::Member;
 
 /// Returns the routes that answer the probes of `member`.
 ///
-/// Each responds with 200, or with 503 and the reason. Once `/ready` has succeeded, it fails only
-/// if the member has stopped. A Kubernetes disruption budget would thus count a voter that has
-/// fallen behind as available, so founders that rely on such a budget use `/quorum` instead.
-///
-/// | route | answers with | use it as |
-/// |---|---|---|
-/// | `GET /alive` | [`Health::alive`] | the liveness probe |
-/// | `GET /ready` | [`Health::has_been_ready`] | the readiness probe |
-/// | `GET /quorum` | [`Health::ready`] | an alert, or the readiness probe of founders |
-/// | `POST /may_stop` | [`Member::may_stop`] | the stop hook of founders |
+/// `GET /alive` answers with [`Health::alive`], `GET /ready` with [`Health::has_been_ready`],
+/// `GET /quorum` with [`Health::ready`], and `POST /may_stop` with [`Member::may_stop`]. Each
+/// responds with 200, or with 503 and the reason. quorate's manual says which route to use for
+/// which probe (docs/service.md, "Probes").
 ///
 /// **Serve them on a private port.** They have no authentication, and `/may_stop` reserves the
 /// right to stop, which keeps other voters from getting it.

@@ -14,14 +14,11 @@ use super::{
 };
 use crate::report::with_causes;
 
-/// Gives `builder` the secrets in the files that these environment variables name.
+/// Gives `builder` the secrets in the files that environment variables name.
 ///
-/// | variable | the file has | option |
-/// |---|---|---|
-/// | `SECRET_FILE`, required | the secret of the members | [`Builder::secret`] |
-/// | `ACCEPT_SECRET_FILE` | a second secret, during a rotation | [`Builder::accept_secret`] |
-/// | `CLIENT_SECRET_FILE` | the secret of remote clients | [`Builder::client_secret`] |
-/// | `ADMIN_PASSWORD_FILE` | the password of the user `admin` | [`Builder::superuser`] |
+/// `SECRET_FILE` is required, and sets [`Builder::secret`]. The optional variables set
+/// [`Builder::accept_secret`], [`Builder::client_secret`] and [`Builder::superuser`]. quorate's
+/// manual lists them (docs/service.md, "Starting").
 ///
 /// With `SECRET_FILE=off`, the members have no secret. **Any process that reaches their port can
 /// then act as a member**, unless you set certificates. `pod_builder` already calls this function.

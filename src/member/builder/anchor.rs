@@ -33,20 +33,19 @@ impl Builder {
     /// [ids](crate::service::Ids) keep growing.
     ///
     /// - Up to three healthy instances vote, on different machines if possible. If one of two
-    ///   voters is lost, the anchor lets the other go on alone within 3 s, with its sessions and
-    ///   locks.
-    /// - The first start waits about 17 s for an existing cluster to appear. A later one waits up
-    ///   to 32 s for the leases of the previous cluster to expire. Calls allow for either wait:
-    ///   their timeout counts only once the member has started, or at the latest after [the
-    ///   longest normal start](crate::manual::anchors#starting), which includes any wait for
-    ///   a recovery.
+    ///   voters is lost, the anchor lets the other [go on
+    ///   alone](crate::manual::failures#two-replicas), with its sessions and locks.
+    /// - The first start waits for an existing cluster to appear, and a later one for the leases of
+    ///   the previous cluster to expire. Calls allow for either wait: their timeout counts only
+    ///   once the member has started, or at the latest after [the longest normal
+    ///   start](crate::manual::anchors#starting), which includes any wait for a recovery.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
-    ///   the vote. Dropping the member counts as a crash. The last instance
-    ///   [waits](Self::wait_for_successor) 20 s for a successor. Leaving takes at most 40 s,
-    ///   including that wait, or five minutes while a successor is waiting for the tree. The
-    ///   timeout of [`leave_on_stop`](Self::leave_on_stop) replaces both limits.
+    ///   the vote. Dropping the member counts as a crash. The last instance [waits for a
+    ///   successor](Self::wait_for_successor). The timeout of
+    ///   [`leave_on_stop`](Self::leave_on_stop) replaces [the limits on the time to
+    ///   leave](crate::manual::anchors#the-last-instance).
     /// - Schedules continue from one cluster to the next, even with an empty tree.
     /// - The TTL of a session or lease is at most 30 s, and at most half of any `recover_after`.
     /// - An instance that listens on all interfaces announces the address of its default route,
@@ -81,15 +80,14 @@ impl Builder {
     /// renewed the [anchor](Self::anchor)'s record for `wait`. Default: a
     /// [rescue](crate::Member::rescue) is needed.
     ///
-    /// **The cluster then depends on the anchor.** In an outage of the anchor, it pauses once its
-    /// last renewal is as old as `wait` less the limit on TTLs, and resumes by itself afterwards.
-    /// That limit is half of `wait`, and at most 30 s. With two or more replicas,
+    /// **The cluster then depends on the anchor.** It
+    /// [pauses](crate::manual::failures#outages-of-the-anchor) in an outage of the anchor, and
+    /// resumes by itself afterwards. With two or more replicas,
     /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause, and with it the
     /// recovery from the loss of all voters.
     ///
-    /// - With 20 s, jobs run again within 30 s, whichever instances are killed, apart from that
-    ///   delay. No lock is held twice and tokens keep growing, even if the old cluster is only cut
-    ///   off or paused.
+    /// - No lock is held twice and tokens keep growing, even if the old cluster is only cut off or
+    ///   paused.
     /// - A recovery ends all sessions, and continues from the best survivor. **It can lose
     ///   acknowledged writes, or the whole tree** if no instance with data answers.
     /// - Calls such as `lead` and `schedule` continue in the new cluster.
@@ -97,10 +95,11 @@ impl Builder {
     ///   remove it. [`Status::recover_after`](crate::status::Status::recover_after) is the value in
     ///   force.
     ///
-    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. The start fails if
-    /// `wait` is outside that range, if there is no anchor, or if
-    /// [`session_ttl`](Self::session_ttl) exceeds the limit on TTLs. Other TTLs are shortened to
-    /// that limit. [The manual](crate::manual::failures#automatic-recovery) helps to choose.
+    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. It limits TTLs to
+    /// half of its value, and to at most 30 s. The start fails if `wait` is outside its range, if
+    /// there is no anchor, or if [`session_ttl`](Self::session_ttl) exceeds that limit. Other TTLs
+    /// are shortened to the limit. [The manual](crate::manual::failures#automatic-recovery) has the
+    /// times of a recovery, and helps to choose.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -150,12 +149,13 @@ impl Builder {
         self
     }
 
-    /// Sets whether the last instance with an [anchor](Self::anchor) waits 20 s at its shutdown for
-    /// a successor that takes its tree. Default: true.
+    /// Sets whether the last instance with an [anchor](Self::anchor) [waits at its
+    /// shutdown](crate::manual::anchors#the-last-instance) for a successor that takes its tree.
+    /// Default: true.
     ///
     /// Turn this off if the application does not need its tree, as when it has only locks,
     /// elections and schedules. In Kubernetes, an update with the strategy `Recreate` or a scale to
-    /// zero is then 20 s shorter, but **draining the node of a single replica starts an empty
+    /// zero then skips that wait, but **draining the node of a single replica starts an empty
     /// tree**. Schedules keep their positions and tokens keep growing either way, and an instance
     /// that has joined already still gets the tree.
     ///

@@ -168,7 +168,7 @@ impl Status {
         }
     }
 
-    /// Returns whether the member pauses for its disk, and so learns nothing from the others.
+    /// Returns whether the member is blocked by its disk, and so learns nothing from the others.
     #[cfg(feature = "driver")]
     pub(crate) fn waits_for_disk(&self) -> bool {
         matches!(self.waiting, Some(Waiting::Disk | Waiting::DiskFull))
