@@ -233,8 +233,8 @@ impl Client {
     /// Opens a session that expires after `ttl` without a keep-alive. The handle sends the
     /// keep-alives.
     ///
-    /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min), 2 s to 1 h by
-    /// default. [`Session::ttl`] returns the granted value.
+    /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min).
+    /// [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let is_reopening = false;
         self.open_or_reopen_session(ttl, is_reopening)

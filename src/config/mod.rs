@@ -586,8 +586,9 @@ impl ConfigBuilder {
     /// Sets how long all members must run a newer release before the cluster activates that
     /// release's changes to the replicated state. Default: 1 h.
     ///
-    /// Until then, any member can be downgraded to the previous release; afterwards, none can.
-    /// [`Client::finish_upgrade`](crate::client::Client::finish_upgrade) skips the delay.
+    /// Until then, any member can be downgraded as far as the release whose rules are in force;
+    /// afterwards, none can. [`Client::finish_upgrade`](crate::client::Client::finish_upgrade)
+    /// skips the delay.
     pub fn upgrade_delay(mut self, delay: Duration) -> Self {
         self.config.upgrade_delay = delay;
         self

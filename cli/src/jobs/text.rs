@@ -1,4 +1,4 @@
-//! Jobs as tables. A *group* is the instances that share a set of partitions.
+//! Jobs as tables.
 //!
 //! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.

@@ -248,9 +248,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a schedule that is due at 60 s and 120 s. Each line of `runs` has these fields,
-    /// separated by tabs: the due time, the start and the duration in milliseconds, the outcome,
-    /// `due` or `requested`, the instance, and the error.
+    /// Returns a schedule that is due at 60 s and 120 s. `runs` has the lines of `quorate-runs`,
+    /// whose format is in docs/design/operating.md.
     fn schedule(runs: &str) -> ScheduleState {
         let runs = Run::parse_all(format!("quorate:runs\n{runs}").as_bytes());
         ScheduleState {

@@ -28,13 +28,13 @@ impl Builder {
     ///
     /// **The tree lives only as long as its instances**, so keep in it only what the application
     /// can rebuild. When the last instance stops, the next cluster starts with an empty tree. The
-    /// znode `/quorate/founded` then changes: it holds the cluster's lineage, a space, and either
-    /// `empty` or, after a [rescue](crate::Member::rescue), `survivor`. Fencing tokens and
+    /// znode `/quorate/founded` [announces each new
+    /// cluster](crate::manual::anchors#what-a-new-cluster-forgets). Fencing tokens and
     /// [ids](crate::service::Ids) keep growing.
     ///
-    /// - Up to three healthy instances vote, on different machines if possible. If one of two
-    ///   voters is lost, the anchor lets the other [go on
-    ///   alone](crate::manual::failures#two-replicas), with its sessions and locks.
+    /// - The cluster [chooses its voters](crate::manual::anchors#limits). If one of two voters is
+    ///   lost, the anchor lets the other [go on alone](crate::manual::failures#two-replicas), with
+    ///   its sessions and locks.
     /// - The first start waits for an existing cluster to appear, and a later one for the leases of
     ///   the previous cluster to expire. Calls allow for either wait: their timeout counts only
     ///   once the member has started, or at the latest after [the longest normal
@@ -47,7 +47,8 @@ impl Builder {
     ///   [`leave_on_stop`](Self::leave_on_stop) replaces [the limits on the time to
     ///   leave](crate::manual::anchors#the-last-instance).
     /// - Schedules continue from one cluster to the next, even with an empty tree.
-    /// - The TTL of a session or lease is at most 30 s, and at most half of any `recover_after`.
+    /// - [The longest TTL](crate::manual::deploying#the-longest-ttl) of a session or lease is lower
+    ///   than without an anchor.
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
     ///
@@ -95,11 +96,11 @@ impl Builder {
     ///   remove it. [`Status::recover_after`](crate::status::Status::recover_after) is the value in
     ///   force.
     ///
-    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. It limits TTLs to
-    /// half of its value, and to at most 30 s. The start fails if `wait` is outside its range, if
-    /// there is no anchor, or if [`session_ttl`](Self::session_ttl) exceeds that limit. Other TTLs
-    /// are shortened to the limit. [The manual](crate::manual::failures#automatic-recovery) has the
-    /// times of a recovery, and helps to choose.
+    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. It also
+    /// [limits](crate::manual::deploying#the-longest-ttl) TTLs. The start fails if `wait` is
+    /// outside its range, if there is no anchor, or if [`session_ttl`](Self::session_ttl) exceeds
+    /// the longest TTL. [The manual](crate::manual::failures#automatic-recovery) has the times of a
+    /// recovery, and helps to choose.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -371,8 +371,8 @@ impl Builder {
 
 /// # Failover
 impl Builder {
-    /// Sets the TTL of this member's session, from 2 s to 1 h. With an anchor, it is at most 30 s,
-    /// and at most half of any [`recover_after`](Self::recover_after). Default: 10 s.
+    /// Sets the TTL of this member's session. Default: 10 s. An anchor and `recover_after` narrow
+    /// [its range](crate::manual::deploying#the-longest-ttl).
     ///
     /// If the instance dies, others take over its leaderships and locks after this time. See
     /// [`Service::with_ttl`].

@@ -2,7 +2,7 @@
 //!
 //! - [`leader`] collects commands into entries, and [`pace`] holds them back for slow followers.
 //!   [`delays`] postpones the expiry of leases after a slow turn, and [`reaper`] removes expired
-//!   znodes.
+//!   znodes, and the unused containers that `surplus` chooses.
 //! - [`entries`] decodes the committed entries, [`apply`] applies their commands and produces the
 //!   responses, and [`log`] decides how many applied entries stay in memory. [`commit_progress`]
 //!   notices that nothing is committed.

@@ -1,8 +1,6 @@
 //! The window of scan pages in flight (docs/design/watches.md, "Scans").
 //!
-//! Every requested page delays the responses that are sent behind it, such as those to writes. The
-//! responses to keep-alives overtake queued pages, unless the client or the member is of a release
-//! before 0.5.
+//! Every requested page delays the responses that are sent behind it, such as those to writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

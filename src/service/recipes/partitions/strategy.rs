@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::collections;
 
 /// The state of a group, from which a [strategy](super::Partitioning::strategy) assigns partitions.
+/// Its members are the instances that share them.
 ///
 /// ```
 /// use quorate::service::{Group, Partitioning};
@@ -22,8 +23,8 @@ pub struct Group {
     /// The [addresses](super::Partitioning::address) of the instances, oldest session first. There
     /// is at least one. An instance on [probation](super::Partitioning::identity) is left out.
     pub members: Vec<Bytes>,
-    /// For each partition, the index of the member that the previous plan gave it to. It is `None`
-    /// if the partition is new, or that member has left.
+    /// For each partition, the index of the member that the previous assignment gave it to. It is
+    /// `None` if the partition is new, or that member has left.
     pub owners: Vec<Option<usize>>,
 }
 
