@@ -52,7 +52,7 @@ pub struct View {
 }
 
 impl View {
-    /// The maximum number of znodes that one call to [`owned`](Self::owned) examines.
+    /// The maximum number of znodes that one call to [`owned`](Self::owned) returns.
     pub const OWNED_MAX: usize = 1024;
     /// The maximum number of leases that one call to [`leases`](Self::leases) returns.
     pub const LEASES_MAX: usize = 1024;
@@ -345,25 +345,42 @@ impl View {
         Ok(ids.filter_map(|id| self.lease(id)).collect())
     }
 
-    /// Returns one page of a lease's ephemeral znodes. It examines the next
-    /// [`OWNED_MAX`](Self::OWNED_MAX) paths after `after`, and omits those that the caller may not
-    /// read.
+    /// Returns one page of a lease's ephemeral znodes: the next [`OWNED_MAX`](Self::OWNED_MAX)
+    /// paths after `after` that the caller may read.
     ///
     /// # Errors
     ///
     /// Returns [`OpError::NoLease`] if the lease does not exist. A view from [`Past`](crate::Past)
     /// has the current set of leases, not the historical one.
     pub fn owned(&self, lease: LeaseId, after: Option<&Path>) -> Result<Owned, OpError> {
+        self.owned_and_hidden(lease, after).map(|(owned, _)| owned)
+    }
+
+    /// Like [`owned`](Self::owned), but also returns the number of unreadable paths that it has
+    /// passed over.
+    pub(crate) fn owned_and_hidden(
+        &self,
+        lease: LeaseId,
+        after: Option<&Path>,
+    ) -> Result<(Owned, usize), OpError> {
         let ephemerals = self.sessions.ephemerals(lease).ok_or(OpError::NoLease { lease })?;
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.as_str()));
-        let mut rest = ephemerals.range::<_, str>((start, Bound::Unbounded));
-        let path = |path: &Arc<str>| Path::from_shared_checked(Arc::clone(path));
-        let mut paths: Vec<Path> = rest.by_ref().take(Self::OWNED_MAX).map(path).collect();
-        // The next page resumes after the last path that was examined, even if it is omitted.
-        let last = paths.last().cloned();
-        paths.retain(|path| self.allows(path, Rights::READ));
-        let resume = if last.is_some() && rest.next().is_some() { last } else { None };
-        Ok(Owned { paths, resume })
+        let mut paths: Vec<Path> = Vec::new();
+        let mut hidden = 0;
+        // A page never ends at an unreadable path, because `resume` would reveal it.
+        for path in ephemerals.range::<_, str>((start, Bound::Unbounded)) {
+            if paths.len() == Self::OWNED_MAX {
+                let resume = paths.last().cloned();
+                return Ok((Owned { paths, resume }, hidden));
+            }
+            let path = Path::from_shared_checked(Arc::clone(path));
+            if self.allows(&path, Rights::READ) {
+                paths.push(path);
+            } else {
+                hidden += 1;
+            }
+        }
+        Ok((Owned { paths, resume: None }, hidden))
     }
 
     /// Returns `true` if the caller has all of `rights` on the znode, or the znode does not exist.

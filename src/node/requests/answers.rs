@@ -103,7 +103,10 @@ impl Node {
                 ReadOutcome::Lease(stat.ok_or(OpError::NoLease { lease: *lease })?)
             }
             ReadOp::Owned { lease, after } => {
-                ReadOutcome::Owned(view.owned(*lease, after.as_ref())?)
+                let (owned, hidden) = view.owned_and_hidden(*lease, after.as_ref())?;
+                // The outcome does not show this work, with which a caller could fill every turn.
+                self.drain.budget.charge(Stage::Reads, page_time(hidden * VISITED_BYTES));
+                ReadOutcome::Owned(owned)
             }
             ReadOp::Descendants { path, max } => {
                 let (nodes, more) = view.descendants(path, (*max).min(ReadOp::DESCENDANTS_MAX))?;

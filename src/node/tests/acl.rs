@@ -497,8 +497,8 @@ fn the_new_reads_return_the_current_state() {
     let Ok(ReadOutcome::Listed(page)) = found else { panic!("{found:?}") };
     let names: Vec<_> = page.children.iter().map(|it| (&it.name[..], it.stat.is_some())).collect();
     assert_eq!((names, page.resume.as_deref()), (vec![("0", true), ("1", true)], Some("1")));
-    // A page of a session's znodes has a continuation even if none of them is readable.
-    // `OWNED_MAX` znodes fill the first page, and `/q/e` sorts after them.
+    // The continuation of a session's znodes must not name an unreadable one. `OWNED_MAX` of those
+    // would fill the first page, and `/q/e` sorts after them.
     let closed = create_with("/closed", &shut());
     fixture.write(all(), closed);
     let below = |n| format!("/closed/e{n:04}");
@@ -511,10 +511,14 @@ fn the_new_reads_return_the_current_state() {
     let lease = fixture.owner.lease();
     let found = fixture.read(world(), ReadOp::Owned { lease, after: None });
     let Ok(ReadOutcome::Owned(first)) = found else { panic!("{found:?}") };
+    assert_eq!((first.paths, first.resume), (vec![path("/q/e")], None));
+    // A caller that may read them gets two pages.
+    let superuser = crate::Identities::superuser();
+    let view = fixture.cluster.node(id(1)).view().seen_by(superuser);
+    let first = view.owned(lease, None).expect("the session lives");
     let last = path(&below(crate::View::OWNED_MAX - 1));
-    assert_eq!((first.paths, first.resume), (vec![], Some(last.clone())));
-    let found = fixture.read(world(), ReadOp::Owned { lease, after: Some(last) });
-    let Ok(ReadOutcome::Owned(second)) = found else { panic!("{found:?}") };
+    assert_eq!((first.paths.len(), first.resume), (crate::View::OWNED_MAX, Some(last.clone())));
+    let second = view.owned(lease, Some(&last)).expect("the session lives");
     assert_eq!((second.paths, second.resume), (vec![path("/q/e")], None));
     // No lease has this id.
     let lease = crate::LeaseId::new(77).expect("valid");
