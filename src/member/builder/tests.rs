@@ -1,7 +1,7 @@
 //! Options of the `Builder` that overlap, where one must not erase another.
 
 use super::*;
-use crate::{DigestId, Identity};
+use crate::{DigestId, Identity, member::tests::anchored::InMemory};
 
 #[test]
 fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_they_set() {
@@ -21,6 +21,18 @@ fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_
     });
     assert_eq!(builder.transport.client_secrets.len(), 2);
     assert_eq!(builder.transport.superusers, [user("bob")]);
+}
+
+#[test]
+fn the_last_instance_waits_for_a_successor_unless_that_is_turned_off() {
+    let anchored = || Member::builder("a").anchor(InMemory::default(), drop);
+    let waits = |builder: Builder| {
+        let settings = builder.anchor_settings("127.0.0.1:1".parse().unwrap()).unwrap();
+        settings.expect("it has an anchor").waits_for_successor
+    };
+    assert!(waits(anchored()));
+    assert!(!waits(anchored().wait_for_successor(false)));
+    assert!(waits(anchored().wait_for_successor(false).wait_for_successor(true)));
 }
 
 #[test]

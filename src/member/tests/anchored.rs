@@ -9,7 +9,7 @@ use crate::{Identities, Limits};
 
 /// An anchor in memory. Its clones share the record.
 #[derive(Clone, Default)]
-pub(super) struct InMemory {
+pub(in crate::member) struct InMemory {
     pub(super) record: Arc<Mutex<Option<String>>>,
     /// While this is set, a read that begins never completes.
     hangs: Arc<AtomicBool>,

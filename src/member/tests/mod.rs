@@ -6,7 +6,7 @@
 //! must succeed. An *heir* is a member that can take over a vote.
 #![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
-mod anchored;
+pub(super) mod anchored;
 mod endings;
 mod founding;
 mod names;

@@ -179,6 +179,37 @@ mod certificates {
     }
 
     #[test]
+    fn custom_configurations_admit_only_members_too() {
+        use rustls::{ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier};
+        use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
+        let authority = Authority::new();
+        let custom = |name| {
+            let [certificate, key, root] = authority.write(&[name], name, 2040);
+            let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+            let key = PrivateKeyDer::from_pem_file(key).unwrap();
+            let mut roots = RootCertStore::empty();
+            roots.add(CertificateDer::from_pem_file(root).unwrap()).unwrap();
+            let provider = || rustls::crypto::ring::default_provider().into();
+            let clients =
+                WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
+            let server = ServerConfig::builder_with_provider(provider());
+            let server = server.with_safe_default_protocol_versions().unwrap();
+            let server = server.with_client_cert_verifier(clients.build().unwrap());
+            let server = server.with_single_cert(chain.clone(), key.clone_key()).unwrap();
+            let client = ClientConfig::builder_with_provider(provider());
+            let client = client.with_safe_default_protocol_versions().unwrap();
+            let client = client.with_root_certificates(roots);
+            let client = client.with_client_auth_cert(chain, key).unwrap();
+            with(Certificates::from_configs(client.into(), server.into()))
+        };
+        let from_files = with(Certificates::sample(&authority, &["member.tests"], "files", 2040));
+        assert_talk("beside files", custom("member.tests"), from_files);
+        assert_refused(custom("client.tests"), custom("member.tests"), None);
+        assert_refused(custom("member.tests"), custom("client.tests"), None);
+    }
+
+    #[test]
     fn only_members_of_the_cluster_have_its_certificates() {
         let (authority, foreign) = (Authority::new(), Authority::new());
         let member = |n: &str| with(Certificates::sample(&authority, &["member.tests"], n, 2040));

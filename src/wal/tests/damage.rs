@@ -377,10 +377,13 @@ fn a_staged_snapshot_with_the_last_number_is_dropped() {
         let write = Write { snapshot: staged(2, 1, b"two"), ..Write::default() };
         wal.persist(&write).expect("a sound disk");
         drop(wal);
-        renumber(&fs, |file| file.serial = serial);
-        let (mut wal, _) = open_small(&fs).expect("the log is sound");
+        let staged = snapshot::file_name(&renumber(&fs, |file| file.serial = serial));
+        let (mut wal, restored) = open_small(&fs).expect("the log is sound");
+        assert!(restored.snapshot.is_none());
+        assert!(!fs.list(dir()).expect("a sound disk").contains(&staged), "{staged} is left");
         wal.persist(&installed(At { index: 2, term: 1 }, b"two", Log::Kept)).expect("a sound disk");
         drop(wal);
-        open_small(&fs).expect("it goes on");
+        let (_, restored) = open_small(&fs).expect("it goes on");
+        assert_eq!(restored.snapshot.map(|snapshot| snapshot.index), Some(2));
     }
 }
