@@ -176,7 +176,7 @@ impl EventLoop {
     }
 
     /// Runs one turn of each service that is due.
-    fn serve(&mut self) {
+    pub(crate) fn serve(&mut self) {
         self.adopt_pending();
         let now = Instant::now();
         let shared = &self.shared;

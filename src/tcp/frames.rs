@@ -174,11 +174,17 @@ impl FrameBatch {
                 Part::Scratch(range) => &self.scratch[range.clone()],
                 Part::Large(at) => &self.large[*at][..],
             };
-            let mut slices: Vec<_> =
-                self.parts.iter().map(|part| IoSlice::new(slice(part))).collect();
-            let mut rest = &mut slices[..];
-            IoSlice::advance_slices(&mut rest, self.written);
-            match stream.write_vectored(rest) {
+            // Small frames make up a single part, which needs no list of slices.
+            let written = if let [only] = &self.parts[..] {
+                stream.write(&slice(only)[self.written..])
+            } else {
+                let mut slices: Vec<_> =
+                    self.parts.iter().map(|part| IoSlice::new(slice(part))).collect();
+                let mut rest = &mut slices[..];
+                IoSlice::advance_slices(&mut rest, self.written);
+                stream.write_vectored(rest)
+            };
+            match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),

@@ -5,12 +5,6 @@
 //! this queue, where the other thread, which stands by, can take it. If the write hangs, the
 //! threads swap roles (docs/design/run-loop.md, "Lone writes").
 //!
-//! To *stand by* is to leave lone writes to the loop's thread, and to check at short intervals that
-//! none has hung.
-//!
-//! A write is *lone* if it is small and the member is otherwise idle. The *runner* owns the log,
-//! and is with whichever thread runs jobs.
-//!
 //! Invariant: the loop is parked here only while the other thread stands by or is being woken.
 
 use std::{
@@ -48,7 +42,8 @@ struct State {
     runner: Option<JobRunner>,
     /// The run loop, while it is parked.
     run_loop: Option<Box<RunLoop>>,
-    /// Whether the disk thread stands by, so that lone writes are left to the loop's thread.
+    /// Whether the disk thread *stands by*: it leaves lone writes to the loop's thread, and checks
+    /// at short intervals that none hangs.
     stands_by: bool,
     /// The number of lone writes that the loop's thread has started.
     lone_writes_begun: u64,

@@ -6,9 +6,6 @@
 //!
 //! The loop is a movable value, so that the disk thread can take it over while the loop's thread is
 //! stalled in a write (docs/design/run-loop.md, "Lone writes").
-//!
-//! A *lone* write is a small one of an otherwise idle member. The loop's thread performs it itself,
-//! to save two thread switches.
 
 #[cfg(feature = "tcp")]
 mod hosts;
@@ -174,26 +171,44 @@ impl RunLoop {
             let queue = running_host.queue.clone();
             let is_disk_thread = running_host.disk_thread == thread;
             let has_lone_write = queue.as_ref().is_some_and(|queue| queue.has_lone_write());
-
             // A pending lone write is left to this thread, which therefore must not sleep.
             let pause = if has_lone_write { Duration::ZERO } else { pause };
-            let signal = &self.spawner.signal;
-            // A paused host waits for its disk and takes no input, so input must not end the wait.
-            let is_paused = running_host.host.is_paused();
-            self.sockets.serve_until(pause, || signal.has_work(is_paused));
 
             let kept = match &queue {
                 // The disk thread has taken over during a stalled write, and returns the loop as
-                // soon as it can. Allocators keep memory for each thread, so the tree takes less if
-                // one thread modifies it.
-                Some(queue) if is_disk_thread => queue.hand_back(self),
-                Some(queue) if has_lone_write => queue.write_lone(self),
-                _ => Some(self),
+                // soon as it can.
+                Some(queue) if is_disk_thread => {
+                    self.serve_sockets(pause);
+                    queue.hand_back(self)
+                }
+                Some(queue) if has_lone_write => self.write_lone(queue),
+                _ => {
+                    self.serve_sockets(pause);
+                    Some(self)
+                }
             };
             // `None` means that the other thread has the loop, so this one becomes the disk thread.
             let Some(kept) = kept else { return queue };
             self = kept;
         }
+    }
+
+    /// Serves the sockets until the host has work, or for `pause`.
+    fn serve_sockets(&mut self, pause: Duration) {
+        // A paused host waits for its disk and takes no input, so input must not end the wait.
+        let is_paused = self.running_host.as_ref().is_some_and(|running| running.host.is_paused());
+        self.sockets.serve_until(pause, || self.spawner.signal.has_work(is_paused));
+    }
+
+    /// Performs the pending lone write. Returns `None` if the other thread has taken the loop.
+    fn write_lone(mut self: Box<Self>, queue: &Queue) -> Option<Box<Self>> {
+        // The responses of the last turn must not wait for the disk.
+        self.sockets.serve();
+        let mut kept = queue.write_lone(self)?;
+        // Polling after the write lets one turn take both its result and the acknowledgements that
+        // have arrived meanwhile.
+        kept.serve_sockets(Duration::ZERO);
+        Some(kept)
     }
 
     /// Turns the host once. Returns the time until the next turn, or `None` if the host has

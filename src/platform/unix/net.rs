@@ -62,6 +62,10 @@ pub(crate) fn prepare(socket: &TcpStream) {
 
 /// Writes without raising SIGPIPE, which would kill a host process that does not ignore it.
 pub(crate) fn send(socket: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    // The kernel handles `send` faster than `sendmsg`.
+    if let [only] = slices {
+        return Ok(rustix::net::send(socket, only, NO_SIGPIPE)?);
+    }
     Ok(sendmsg(socket, slices, &mut SendAncillaryBuffer::default(), NO_SIGPIPE)?)
 }
 
