@@ -54,7 +54,7 @@ pub struct Completion<T> {
     /// The thread on which blocking would deadlock, if the result needs a turn of a host.
     loop_thread: Option<Arc<LoopThread>>,
     /// The task that produces the result, if dropping the completion is to cancel it.
-    _task: Option<Task>,
+    task: Option<Task>,
 }
 
 enum Source<T> {
@@ -65,7 +65,7 @@ enum Source<T> {
 
 impl<T> Completion<T> {
     pub(crate) fn ready(result: Result<T, Error>) -> Self {
-        Self { source: Source::Ready(Some(result)), loop_thread: None, _task: None }
+        Self { source: Source::Ready(Some(result)), loop_thread: None, task: None }
     }
 
     /// Returns a completion and the promise that fills it.
@@ -84,7 +84,7 @@ impl<T> Completion<T> {
     {
         let slot = Arc::new(Slot { state: Mutex::new(SlotState::Waiting(None)), decode });
         let promise = Promise { slot: Some(slot.clone()), submitted: false };
-        (Self { source: Source::Pending(slot), loop_thread: None, _task: None }, promise)
+        (Self { source: Source::Pending(slot), loop_thread: None, task: None }, promise)
     }
 
     /// Records that the result needs a turn of the host that `loop_thread` runs. A blocking wait on
@@ -95,7 +95,15 @@ impl<T> Completion<T> {
 
     /// Makes dropping this completion cancel `task`.
     pub(super) fn cancelling(self, task: Task) -> Self {
-        Self { _task: Some(task), ..self }
+        Self { task: Some(task), ..self }
+    }
+
+    /// Undoes [`cancelling`](Self::cancelling).
+    pub(crate) fn detached(mut self) -> Self {
+        if let Some(task) = self.task.take() {
+            task.detach();
+        }
+        self
     }
 
     /// Calls `callback` with the result, on the thread that provides it. This costs less than a

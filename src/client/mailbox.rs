@@ -47,6 +47,8 @@ pub(crate) struct Mailbox {
     /// The start time of the host's last turn, or [`NO_TURN`]. It serves as the arrival time of
     /// calls, which saves a reading of the clock for each.
     turn_began_us: AtomicU64,
+    /// The start time of the turn before that one, or [`NO_TURN`].
+    previous_turn_began_us: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +107,7 @@ impl Mailbox {
             calls_max,
             closed: OnceLock::new(),
             turn_began_us: AtomicU64::new(NO_TURN),
+            previous_turn_began_us: AtomicU64::new(NO_TURN),
         }
     }
 
@@ -118,7 +121,9 @@ impl Mailbox {
 
     /// Sets the arrival time that is recorded for later calls.
     pub(crate) fn begin_turn(&self, now: Duration) {
-        if self.turn_began_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
+        let previous = self.turn_began_us.swap(as_micros(now), Ordering::Relaxed);
+        self.previous_turn_began_us.store(previous, Ordering::Relaxed);
+        if previous == NO_TURN {
             // The clock may have any origin, so earlier calls count from the first turn.
             let MailboxState { calls, deferred, .. } = &mut *self.state.lock();
             for (requested_at, _) in calls.iter_mut().chain(deferred.iter_mut().flatten()) {
@@ -132,6 +137,12 @@ impl Mailbox {
     /// After a session's write is rejected, its later writes are too, until the application has
     /// seen the rejection (docs/design/sessions.md, "Sequence numbers").
     pub(crate) fn call(&self, call: Call) {
+        self.call_since(None, call);
+    }
+
+    /// Like [`call`](Self::call). If the call has waited elsewhere, its timeout counts from
+    /// `since`.
+    pub(crate) fn call_since(&self, since: Option<Duration>, call: Call) {
         let mut state = self.state.lock();
         if let Some(failure) = self.rejection(&mut state, &call) {
             drop(state);
@@ -139,10 +150,10 @@ impl Mailbox {
             return;
         }
 
-        let now = Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed));
+        let arrived_at = since.unwrap_or_else(|| self.turn_began());
         if let Some(deferred) = &mut state.deferred {
             if is_deferrable(&call) {
-                deferred.push_back((now, call));
+                deferred.push_back((arrived_at, call));
                 return;
             }
         }
@@ -153,7 +164,7 @@ impl Mailbox {
         // Both flags must be raised, so this is `|` and not `||`.
         let must_wake =
             self.signal.raise(Work::Calls) | (is_status && self.signal.raise(Work::Status));
-        state.calls.push_back((now, call));
+        state.calls.push_back((arrived_at, call));
         drop(state);
 
         if must_wake {
@@ -235,6 +246,17 @@ impl Mailbox {
         !mem::replace(&mut self.state.lock().has_host, true)
     }
 
+    /// Returns the start time of the host's last turn.
+    pub(crate) fn turn_began(&self) -> Duration {
+        Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether a call with this arrival time has stayed queued through a whole turn.
+    pub(crate) fn has_waited(&self, arrived_at: Duration) -> bool {
+        let previous = self.previous_turn_began_us.load(Ordering::Relaxed);
+        previous != NO_TURN && as_micros(arrived_at) < previous
+    }
+
     /// Swaps the calls with `empty`, whose allocation is reused.
     pub(crate) fn take(&self, empty: &mut Calls) {
         let mut state = self.state.lock();
@@ -297,7 +319,7 @@ impl Mailbox {
     #[cfg(feature = "tcp")]
     pub(crate) fn admit(&self) {
         let mut state = self.state.lock();
-        let now = Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed));
+        let now = self.turn_began();
         for (_, call) in state.deferred.take().unwrap_or_default() {
             state.calls.push_back((now, call));
         }

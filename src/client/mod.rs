@@ -468,16 +468,18 @@ impl Client {
         crate::time::with_margin(*self.shared.request_timeout.lock())
     }
 
-    /// Returns the time at which a call of the application times out, if it begins now. While a
-    /// member with an anchor is starting, the timeout counts from the expected end of that start.
-    pub(crate) fn call_deadline(&self) -> Duration {
-        self.shared.start.counts_from(self.now()).saturating_add(self.call_timeout())
+    /// Returns the time at which a call of the application times out, if it begins at `since`.
+    /// While a member with an anchor is starting, the timeout counts from the expected end of that
+    /// start.
+    pub(crate) fn call_deadline(&self, since: Duration) -> Duration {
+        self.shared.start.counts_from(since).saturating_add(self.call_timeout())
     }
 
     /// Waits until a call that begins now has timed out, and returns its error: `NotStarted` if the
     /// member is still starting, and otherwise `TimedOut`.
     pub(crate) fn call_times_out(&self) -> impl Future<Output = Error> + Send + use<> {
-        let expiry = self.sleep(self.call_deadline().saturating_sub(self.now()));
+        let now = self.now();
+        let expiry = self.sleep(self.call_deadline(now).saturating_sub(now));
         let shared = Arc::clone(&self.shared);
         async move {
             expiry.await;
@@ -520,7 +522,7 @@ impl Client {
     }
 
     /// Returns the caller of this handle's reads and watches, which belong to no session.
-    fn caller(&self) -> Caller {
+    pub(crate) fn caller(&self) -> Caller {
         Caller::Plain(self.identities.clone())
     }
 

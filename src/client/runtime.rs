@@ -50,6 +50,18 @@ impl Client {
         completion.cancelling(task)
     }
 
+    /// Like [`run_cancellable`](Self::run_cancellable), but polls `work` on the calling thread, and
+    /// then on each thread that wakes it. That saves the host a task and a turn.
+    ///
+    /// A host that stops does not drop `work`, which must therefore await only completions.
+    pub(crate) fn run_inline<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Completion<T> {
+        let (completion, promise) = self.promise();
+        completion.cancelling(task::spawn_inline(Box::pin(work.map(|result| promise.fill(result)))))
+    }
+
     /// Spawns `work` on the host, and returns the completion for its result together with its task.
     fn start<T: Send + 'static>(
         &self,

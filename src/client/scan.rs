@@ -17,7 +17,10 @@ use std::{
 };
 
 use crate::{
-    client::{Client, Completion, Error, answer::found, call::Call, streams::impl_stream},
+    client::{
+        Client, Completion, Error, answer::found, call::Call, completion::Decode,
+        streams::impl_stream,
+    },
     id::{Lineage, Zxid},
     namespace::ScanPage,
     op::{Child, List, OpError},
@@ -82,9 +85,20 @@ impl Scan {
     pub(crate) fn start(
         client: &Client,
         caller: Caller,
-        mut list: List,
+        list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
+        let (read, decode) = Self::first_page(client, caller, list, consistency);
+        client.request(decode, |reply| Call::Read { read, reply })
+    }
+
+    /// Returns the read of the first page, and the function that makes the scan from its output.
+    pub(crate) fn first_page(
+        client: &Client,
+        caller: Caller,
+        mut list: List,
+        consistency: Consistency,
+    ) -> (Read, impl Decode<Output, Self> + use<>) {
         // `scan_limit` bounds the whole scan, where `u32::MAX` stands for no limit. `limit` is the
         // requested size of a page, and `limit_in_force` the size that the member uses.
         let has_limit = list.scan_limit < u32::MAX;
@@ -115,7 +129,7 @@ impl Scan {
             scan.end_at_limit();
             Ok(scan)
         };
-        client.request(decode, |reply| Call::Read { read, reply })
+        (read, decode)
     }
 
     /// Waits for the next znode. Returns `None` after the last one, and after an error.

@@ -51,7 +51,9 @@ pub(crate) struct Routes {
     pub(crate) local_load: Load,
     /// The start of the current turn.
     pub(crate) now: Duration,
-    /// A lower bound for the submission time of the requests that have not timed out.
+    /// The part of its timeout that the call which is being submitted has spent in the mailbox.
+    pub(super) queued_for: Duration,
+    /// A lower bound for [`PendingRequest::called_at`] of the requests that have not timed out.
     oldest_request_at: Duration,
     /// The counts of submitted requests, which tests read.
     #[cfg(test)]
@@ -63,6 +65,9 @@ struct PendingRequest {
     waiter: Waiter,
     /// The sequence number, if the request is a write of a session.
     write: Option<SessionWrite>,
+    /// The time from which the timeout counts.
+    called_at: Duration,
+    /// The time from which the latency counts.
     requested_at: Duration,
 }
 
@@ -165,8 +170,10 @@ impl Routes {
                 write.is_some() || matches!(waiter, Waiter::Opened(..) | Waiter::Attached(..)),
             );
         }
-        let before =
-            self.requests.insert(ticket, PendingRequest { waiter, write, requested_at: self.now });
+        let called_at = self.now.saturating_sub(self.queued_for);
+        self.oldest_request_at = self.oldest_request_at.min(called_at);
+        let request = PendingRequest { waiter, write, called_at, requested_at: self.now };
+        let before = self.requests.insert(ticket, request);
         debug_assert!(before.is_none(), "{ticket:?} has two recipients");
     }
 
@@ -202,10 +209,10 @@ impl Routes {
         self.oldest_request_at = self.now;
         let mut tickets = Vec::new();
         for (&ticket, pending) in &self.requests {
-            if pending.requested_at < cutoff {
+            if pending.called_at < cutoff {
                 tickets.push(ticket);
             } else {
-                self.oldest_request_at = self.oldest_request_at.min(pending.requested_at);
+                self.oldest_request_at = self.oldest_request_at.min(pending.called_at);
             }
         }
 
@@ -237,7 +244,7 @@ impl Routes {
         ticket: Ticket,
         output: &Output,
     ) -> Option<(Waiter, Duration)> {
-        let PendingRequest { waiter, write, requested_at } = self.requests.remove(&ticket)?;
+        let PendingRequest { waiter, write, requested_at, .. } = self.requests.remove(&ticket)?;
         // The server counts the load of each connection separately.
         if !matches!(waiter, Waiter::Connection(..)) {
             self.local_load.count_response(output);

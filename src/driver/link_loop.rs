@@ -221,7 +221,7 @@ impl HandleLoop for LinkLoop {
 
     fn submit_calls(&mut self, _has_writes: bool) -> bool {
         self.shared.mailbox.take(&mut self.calls);
-        for (_, call) in self.calls.drain(..) {
+        for (arrived_at, call) in self.calls.drain(..) {
             match call {
                 Call::Local(call) => match call.to_admin_request() {
                     Ok(request) => {
@@ -235,7 +235,7 @@ impl HandleLoop for LinkLoop {
                 // A gateway, such as the ZooKeeper listener, needs the tree of a member in the same
                 // process, so it is refused.
                 Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
-                call => self.dispatcher.call(call, &mut self.link),
+                call => self.dispatcher.call(call, arrived_at, &mut self.link),
             }
         }
         false

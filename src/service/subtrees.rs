@@ -25,7 +25,7 @@ impl Service {
     fn list_at(&self, path: &str) -> Completion<Vec<String>> {
         with_path(path, |path| {
             let scan = self.scan(List::of(path));
-            self.client().run_cancellable(async move {
+            self.client().run_inline(async move {
                 let mut scan = scan.await?;
                 let mut names = Vec::new();
                 while let Some(child) = scan.next_async().await {
@@ -54,8 +54,10 @@ impl Service {
     /// # Ok(()) }
     /// ```
     pub fn scan(&self, list: List) -> Completion<Scan> {
-        let read = self.inner.after_flush(|client| client.scan(list, Consistency::Linearizable));
-        self.client().run_cancellable(read)
+        let client = self.client();
+        let (read, decode) =
+            Scan::first_page(client, client.caller(), list, Consistency::Linearizable);
+        self.inner.read_after_writes(read, decode)
     }
 
     /// Deletes the znode at `path` and all its descendants, if it exists: atomically if they fit

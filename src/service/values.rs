@@ -1,16 +1,15 @@
 //! Reading and writing single values.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{Service, inner::Inner, with_path};
 use crate::{
-    client::{Client, Completion, Error, Written},
+    client::{Completion, Error, Written, answer::found},
     op::{Stat, Txn},
     path::Path,
-    request::Consistency,
-    task::Until,
+    request::{Consistency, Read, ReadOp, ReadOutcome},
 };
 
 /// # Values
@@ -96,10 +95,7 @@ impl Service {
     /// The body of [`get`](Self::get). It is not generic, so that it is not compiled again in the
     /// application's crate.
     fn get_at(&self, path: &str) -> Completion<Option<Bytes>> {
-        with_path(path, |path| {
-            let read = self.inner.read(path);
-            self.client().run_cancellable(async move { Ok(read.await?.map(|(data, _)| data)) })
-        })
+        with_path(path, |path| self.inner.read_as(path, |data, _| data))
     }
 
     /// Deletes the znode at `path`, if it exists. Is ordered and waits as [`put`](Self::put) does.
@@ -137,35 +133,25 @@ impl Service {
 
 impl Inner {
     /// Reads a znode linearizably, after the earlier writes of this service.
-    pub(super) fn read(
-        self: &Arc<Self>,
-        path: Path,
-    ) -> impl Future<Output = Result<Option<(Bytes, Stat)>, Error>> + Send + use<> {
-        let read = self.after_flush(move |client| client.get(&path, Consistency::Linearizable));
-        async move {
-            match read.await {
-                Err(error) if error.is_no_node() => Ok(None),
-                znode => znode.map(Some),
-            }
-        }
+    pub(super) fn read(&self, path: Path) -> Completion<Option<(Bytes, Stat)>> {
+        self.read_as(path, |data, stat| (data, stat))
     }
 
-    /// Makes a read after the earlier writes of this service. One timeout covers both.
-    ///
-    /// The read has no session, so the cluster would not order it behind those writes.
-    pub(super) fn after_flush<T: Send, R: FnOnce(&Client) -> Completion<T> + Send>(
+    /// Like [`read`](Self::read), but converts the znode with `pick`.
+    fn read_as<T: Send + 'static>(
         &self,
-        read: R,
-    ) -> impl Future<Output = Result<T, Error>> + Send + use<T, R> {
-        // This is outside the future, so that the read waits only for the writes before this call.
-        let flushed = self.flush();
-        let client = self.client.clone();
-        async move {
-            let read = async {
-                flushed.await?;
-                read(&client).await
-            };
-            read.until(client.call_times_out()).await?
-        }
+        path: Path,
+        pick: fn(Bytes, Stat) -> T,
+    ) -> Completion<Option<T>> {
+        let decode = move |output| match found(output).map(|answer| answer.outcome) {
+            Ok(ReadOutcome::Node { data, stat }) => Ok(Some(pick(data, stat))),
+            Ok(_) => Err(Error::unexpected_read_response()),
+            Err(error) if error.is_no_node() => Ok(None),
+            Err(error) => Err(error),
+        };
+        let op = ReadOp::Get(path);
+        let read =
+            Read { caller: self.client.caller(), op, consistency: Consistency::Linearizable };
+        self.read_after_writes(read, decode)
     }
 }

@@ -11,7 +11,7 @@ mod wait;
 
 pub use clock::Clock;
 pub(crate) use clock::Pauses;
-pub(crate) use executor::{Executor, Task};
+pub(crate) use executor::{Executor, Task, spawn_inline};
 pub(crate) use guarded::{Guarded, guarded, guarded_bytes, guarded_logger};
 pub(crate) use notify::{Notify, Subscription};
 pub(crate) use signal::{HostSignal, Work};

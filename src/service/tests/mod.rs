@@ -20,6 +20,7 @@ mod leaks;
 mod pipeline;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod queues;
+mod reads;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod refusals;
 #[cfg(all(feature = "sim", feature = "tcp"))]

@@ -19,27 +19,31 @@ use crate::{
 };
 
 /// A service with an open session and a lock, whose host takes no further turn.
-struct Queue {
+pub(super) struct Queue {
     testbed: Testbed,
-    service: Service,
-    lock: HeldLock,
+    pub(super) service: Service,
+    pub(super) lock: HeldLock,
 }
 
 impl Queue {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut testbed = sole_member();
         let service = service(&testbed, 1);
         let mut acquire = pin!(service.lock("/lock").acquire());
         let lock = testbed.finish(&mut acquire).unwrap();
+        Self::of(testbed, service, lock)
+    }
+
+    pub(super) fn of(testbed: Testbed, service: Service, lock: HeldLock) -> Self {
         Self { testbed, service, lock }
     }
 
-    fn put(&self) -> Completion<()> {
+    pub(super) fn put(&self) -> Completion<()> {
         self.service.put("/value", "")
     }
 
     /// Advances the queue, and returns the numbers of the writes that it sends.
-    fn send(&self) -> Vec<u64> {
+    pub(super) fn send(&self) -> Vec<u64> {
         let mut sent = Vec::new();
         let mut submit = |_: &Arc<SessionCell>, _: Txn, write: QueuedWrite| {
             sent.push(write.position);
@@ -56,7 +60,7 @@ impl Queue {
         Arc::clone(&self.service.inner).advance(outlet);
     }
 
-    fn succeed(&self, position: u64) {
+    pub(super) fn succeed(&self, position: u64) {
         let written = Written { zxid: Zxid::ZERO, outcome: Outcome::Exists(None) };
         self.service.inner.respond(position, Ok(written), &mut Vec::new());
     }
@@ -66,12 +70,12 @@ impl Queue {
     }
 
     /// Advances the clock, without a turn of the host.
-    fn pass(&self, time: Duration) {
+    pub(super) fn pass(&self, time: Duration) {
         *self.testbed.now.lock().unwrap() += time;
     }
 
     /// Advances the clock until all calls so far have timed out.
-    fn pass_timeout(&self) {
+    pub(super) fn pass_timeout(&self) {
         self.pass(self.service.client().call_timeout());
     }
 }

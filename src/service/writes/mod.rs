@@ -8,6 +8,7 @@
 mod creation;
 mod pipeline;
 mod plan;
+mod reads;
 mod withdrawal;
 mod write;
 
@@ -25,7 +26,9 @@ pub(super) use self::{
     withdrawal::WithdrawOnDrop,
     write::WriteOrigin,
 };
-use self::{pipeline::Pipeline, withdrawal::WritePosition, write::ServiceWrite};
+use self::{
+    pipeline::Pipeline, reads::ReadRequest, withdrawal::WritePosition, write::ServiceWrite,
+};
 use super::inner::Inner;
 use crate::{
     client::{
@@ -61,6 +64,8 @@ struct Intake {
 
 enum Arrival {
     Write(Box<ServiceWrite>),
+    /// Sent when all earlier writes are resolved.
+    Read(Box<ReadRequest>),
     /// Called when all earlier writes are resolved.
     Callback(Callback),
     /// The earlier write at this position is no longer wanted.
@@ -166,7 +171,7 @@ impl Inner {
     /// Ends each call of `advance` or `respond`. Runs the callbacks that are due, and publishes the
     /// length of the pipeline to the callers. Unregisters the queue if it is now empty.
     fn finish_step(&self, pipeline: &mut Pipeline) {
-        pipeline.run_callbacks();
+        pipeline.release_waiters(&self.client);
         let mut intake = self.writes.intake.lock();
         intake.accepted = pipeline.len();
         if intake.len() == 0 && intake.is_registered {
@@ -218,7 +223,7 @@ impl WriteQueue for Inner {
         let Intake { arrivals, .. } = mem::take(&mut *self.writes.intake.lock());
         let mut pipeline = mem::take(&mut *self.writes.pipeline.lock());
         pipeline.accept(arrivals, &self.client);
-        pipeline.end(gone);
+        pipeline.end(gone, &self.client);
     }
 }
 

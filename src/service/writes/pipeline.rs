@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Arrival, Callback, WriteOrigin, write::ServiceWrite};
+use super::{Arrival, Callback, WriteOrigin, reads::WaitingReads, write::ServiceWrite};
 use crate::{
     client::{
         Client, Error, LeaseState, NodeGone, Written,
@@ -40,6 +40,7 @@ pub(super) struct Pipeline {
     fenced: BTreeSet<u64>,
     /// The callbacks that wait for the writes at earlier positions.
     callbacks: BTreeMap<u64, Callback>,
+    reads: WaitingReads,
     /// The writes that have been withdrawn, and that the next turn resolves unless they are in
     /// flight.
     withdrawn: Vec<u64>,
@@ -90,7 +91,7 @@ impl Pipeline {
         if arrivals.is_empty() {
             return;
         }
-        let deadline = client.call_deadline();
+        let deadline = client.call_deadline(client.now());
         // A write during the member's start gets a later deadline. Deadlines must grow with the
         // position, so such writes lose that extra time once the member has started.
         for earlier in self.deadlines.iter_mut().rev() {
@@ -103,6 +104,7 @@ impl Pipeline {
             self.last_position += 1;
             let position = self.last_position;
             match arrival {
+                Arrival::Read(request) => self.reads.push(position, request, client),
                 Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }
@@ -156,6 +158,7 @@ impl Pipeline {
 
         self.resolve_withdrawn(wakers);
         self.time_out(client, now, blocked, wakers);
+        self.reads.time_out(client, now, wakers);
         // A refusal can resolve writes or reveal the loss of a session, so check the terms again
         // after each.
         loop {
@@ -165,7 +168,7 @@ impl Pipeline {
             }
         }
 
-        if let Some(due) = self.next_wakeup(now) {
+        if let Some(due) = self.next_wakeup(client, now) {
             client.shared().timers.set(&mut self.timer, due, &waker);
         }
         unresolved - self.writes.len()
@@ -185,12 +188,11 @@ impl Pipeline {
     }
 
     /// Returns the time of the next timeout or retry, whichever is earlier.
-    fn next_wakeup(&self, now: Duration) -> Option<Duration> {
+    fn next_wakeup(&self, client: &Client, now: Duration) -> Option<Duration> {
+        let awaits_retry = self.retry_at > now && !self.writes.is_empty();
+        let retry_at = if awaits_retry { Some(self.retry_at) } else { None };
         let deadline = self.deadlines.front().map(|first| first.at);
-        if self.retry_at <= now || self.writes.is_empty() {
-            return deadline;
-        }
-        Some(self.retry_at.min(deadline.unwrap_or(Duration::MAX)))
+        [retry_at, deadline, self.reads.next_deadline(client)].into_iter().flatten().min()
     }
 
     /// Records the result of an attempt, and handles those that are now the oldest.
@@ -230,10 +232,10 @@ impl Pipeline {
         self.is_paused = false;
     }
 
-    /// Runs the callbacks whose earlier writes are resolved. Drops the timer and the subscription
-    /// if no write is left.
-    pub(super) fn run_callbacks(&mut self) {
-        // Callbacks wait for the writes that have a deadline or a term. The others create or delete
+    /// Runs the callbacks and sends the reads whose earlier writes are resolved. Drops the timer
+    /// and the subscription if no write is left.
+    pub(super) fn release_waiters(&mut self, client: &Client) {
+        // Both wait for the writes that have a deadline or a term. The others create or delete
         // claims and have no timeout, so an outage would hold up a callback without bound.
         let oldest_timed = self.deadlines.front().map_or(u64::MAX, |first| first.position);
         let oldest_fenced = self.fenced.first().copied().unwrap_or(u64::MAX);
@@ -245,6 +247,7 @@ impl Pipeline {
             let callback = first.remove();
             callback();
         }
+        self.reads.send_before(oldest, client);
 
         if self.writes.is_empty() {
             debug_assert!(self.deadlines.is_empty() && self.fenced.is_empty());
@@ -255,12 +258,12 @@ impl Pipeline {
     }
 
     /// Fails all writes, because the host has stopped for good.
-    pub(super) fn end(mut self, gone: &NodeGone) {
+    pub(super) fn end(mut self, gone: &NodeGone, client: &Client) {
         let mut wakers = Vec::new();
         while let Some((&position, write)) = self.writes.first_key_value() {
             self.resolve(position, Err(gone.error(write.is_in_flight)), &mut wakers);
         }
-        self.run_callbacks();
+        self.release_waiters(client);
         for waker in wakers {
             wake(waker);
         }
@@ -271,9 +274,9 @@ impl Pipeline {
         self.writes.len()
     }
 
-    /// Returns whether any write or callback remains, which a result may have unblocked.
+    /// Returns whether any write, read or callback remains, which a result may have unblocked.
     pub(super) fn has_work(&self) -> bool {
-        !(self.writes.is_empty() && self.callbacks.is_empty())
+        !(self.writes.is_empty() && self.callbacks.is_empty() && self.reads.is_empty())
     }
 
     /// Handles the result of the oldest attempt. Its write moves to its next step, waits for a
