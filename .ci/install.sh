@@ -79,6 +79,7 @@ for job in "$@"; do
             version=$(rust_version_of "$manifest")
             toolchain "$version"
         done
+        toolchain nightly
         cargo_tool cargo-deny 0.19.0
         install_actionlint
         ;;

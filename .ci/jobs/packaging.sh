@@ -54,6 +54,26 @@ anchors_lints() {
         --features kubernetes,object-store,postgres,prometheus,k8s-openapi/earliest
 }
 
+# Builds the documentation as docs.rs does, which enables a nightly feature.
+docs_rs() {
+    rustup run nightly rustc --version || missing "Rust nightly" "rustup toolchain install nightly"
+    RUSTDOCFLAGS="--cfg docsrs -D warnings" cargo +nightly doc --package quorate --no-deps \
+        --all-features --target-dir "$output/docs-rs"
+}
+
+# Lints the comparison with embedded stores, which is not in the workspace. The programs of the
+# peers take long to build, so they are only formatted.
+peer_benchmark() {
+    local manifest program
+    for manifest in benches/peers/*/Cargo.toml; do
+        cargo fmt --manifest-path "$manifest" --check
+    done
+    for program in floor quorate; do
+        cargo clippy --manifest-path "benches/peers/$program/Cargo.toml" --target-dir "$output/peers" \
+            --config "patch.crates-io.quorate.path='$PWD'" -- -D warnings
+    done
+}
+
 # Checks the part of the library that only fuzz targets call. The targets themselves need nightly.
 fuzzed_code() {
     RUSTFLAGS="--cfg fuzzing -D warnings" \
@@ -168,6 +188,8 @@ job packaging
 step generated --reads library generated
 step features --reads code_and_manual features
 step anchors-lints --reads code_and_manual anchors_lints
+step docs-rs --reads code_and_manual docs_rs
+step peer-benchmark --reads code peer_benchmark
 step fuzzed-code --reads library fuzzed_code
 # Uncommitted changes are allowed, because the checks also run before a commit.
 step package --reads all_files cargo package --package quorate --allow-dirty
