@@ -31,8 +31,8 @@ use crate::{
 /// [When a call starts](crate::Service#when-a-call-starts).
 ///
 /// Unless the call's documentation says otherwise, it completes within the request timeout
-/// ([`Limits::request_ticks_max`], 10 s by default) plus 5 %, even if there is no leader or the
-/// disk hangs. There is no need to wait for a leader before the first request.
+/// ([`Limits::request_ticks_max`], 10 s by default) plus 5 % and one tick, even if there is no
+/// leader or the disk hangs. There is no need to wait for a leader before the first request.
 ///
 /// Wakers are called on the member's thread, so a waker that blocks stalls the member.
 ///
@@ -53,7 +53,8 @@ pub struct Completion<T> {
     source: Source<T>,
     /// The thread on which blocking would deadlock, if the result needs a turn of a host.
     loop_thread: Option<Arc<LoopThread>>,
-    /// The task that produces the result, if dropping the completion is to cancel it.
+    /// The task that produces the result, if dropping the completion is to cancel it. It is dropped
+    /// after `source`, so that its promise is abandoned by then.
     task: Option<Task>,
 }
 
@@ -287,7 +288,9 @@ impl<T> Default for Promise<T> {
 
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
-        if !self.has_completion() {
+        // The drop of a completion may be what drops this promise. A wake would then run inside
+        // that drop, and could need a lock that the caller holds.
+        if self.is_abandoned() {
             return;
         }
         if let Some(waker) = self.put(Err(Error::stopped(self.submitted)), None) {

@@ -12,10 +12,7 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     mem,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -31,7 +28,6 @@ use crate::{
     },
     node::{CertificateExpiry, Status},
     task::{HostSignal, Work},
-    time::as_micros,
 };
 
 /// The bounded queue of calls. It outlives a host, so handles keep working when their member
@@ -44,11 +40,6 @@ pub(crate) struct Mailbox {
     calls_max: usize,
     /// The reason why the mailbox was closed. It is set under the lock of `state`.
     closed: OnceLock<String>,
-    /// The start time of the host's last turn, or [`NO_TURN`]. It serves as the arrival time of
-    /// calls, which saves a reading of the clock for each.
-    turn_began_us: AtomicU64,
-    /// The start time of the turn before that one, or [`NO_TURN`].
-    previous_turn_began_us: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -74,8 +65,11 @@ struct MailboxState {
     refused_clients: u64,
 }
 
-/// Calls in order of arrival, each with its arrival time as of the host's last clock reading.
-pub(crate) type Calls = VecDeque<(Duration, Call)>;
+/// Calls in order of arrival, each with the time since which it has been waiting.
+///
+/// That time is `None` until a blocked host finds the call. The host's last turn may be much older
+/// than the call, and reading the clock for each call would slow down the usual ones.
+pub(crate) type Calls = VecDeque<(Option<Duration>, Call)>;
 
 /// The result of [`Mailbox::give_up`], which the host must still answer or count.
 #[derive(Debug)]
@@ -101,14 +95,7 @@ impl Mailbox {
     }
 
     pub(crate) fn new(calls_max: usize) -> Self {
-        Self {
-            state: Mutex::default(),
-            signal: Arc::default(),
-            calls_max,
-            closed: OnceLock::new(),
-            turn_began_us: AtomicU64::new(NO_TURN),
-            previous_turn_began_us: AtomicU64::new(NO_TURN),
-        }
+        Self { state: Mutex::default(), signal: Arc::default(), calls_max, closed: OnceLock::new() }
     }
 
     pub(crate) fn signal(&self) -> &Arc<HostSignal> {
@@ -117,19 +104,6 @@ impl Mailbox {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.get().is_some()
-    }
-
-    /// Sets the arrival time that is recorded for later calls.
-    pub(crate) fn begin_turn(&self, now: Duration) {
-        let previous = self.turn_began_us.swap(as_micros(now), Ordering::Relaxed);
-        self.previous_turn_began_us.store(previous, Ordering::Relaxed);
-        if previous == NO_TURN {
-            // The clock may have any origin, so earlier calls count from the first turn.
-            let MailboxState { calls, deferred, .. } = &mut *self.state.lock();
-            for (requested_at, _) in calls.iter_mut().chain(deferred.iter_mut().flatten()) {
-                *requested_at = now;
-            }
-        }
     }
 
     /// Queues a call, or fails it with the reason for the rejection.
@@ -150,10 +124,9 @@ impl Mailbox {
             return;
         }
 
-        let arrived_at = since.unwrap_or_else(|| self.turn_began());
         if let Some(deferred) = &mut state.deferred {
             if is_deferrable(&call) {
-                deferred.push_back((arrived_at, call));
+                deferred.push_back((since, call));
                 return;
             }
         }
@@ -164,7 +137,7 @@ impl Mailbox {
         // Both flags must be raised, so this is `|` and not `||`.
         let must_wake =
             self.signal.raise(Work::Calls) | (is_status && self.signal.raise(Work::Status));
-        state.calls.push_back((arrived_at, call));
+        state.calls.push_back((since, call));
         drop(state);
 
         if must_wake {
@@ -246,17 +219,6 @@ impl Mailbox {
         !mem::replace(&mut self.state.lock().has_host, true)
     }
 
-    /// Returns the start time of the host's last turn.
-    pub(crate) fn turn_began(&self) -> Duration {
-        Duration::from_micros(self.turn_began_us.load(Ordering::Relaxed))
-    }
-
-    /// Returns whether a call with this arrival time has stayed queued through a whole turn.
-    pub(crate) fn has_waited(&self, arrived_at: Duration) -> bool {
-        let previous = self.previous_turn_began_us.load(Ordering::Relaxed);
-        previous != NO_TURN && as_micros(arrived_at) < previous
-    }
-
     /// Swaps the calls with `empty`, whose allocation is reused.
     pub(crate) fn take(&self, empty: &mut Calls) {
         let mut state = self.state.lock();
@@ -269,14 +231,20 @@ impl Mailbox {
 
     /// Enforces the request timeout while the host is blocked and executes no calls.
     ///
-    /// The calls that arrived before `cutoff` fail with `why`. `taken` holds the older calls that
-    /// the host has taken from the mailbox but has not executed. Status requests are returned, for
-    /// the host to answer.
-    pub(crate) fn give_up(&self, taken: &mut Calls, cutoff: Duration, why: &Error) -> GivenUp {
+    /// The calls that have waited since before `cutoff` fail with `why`. `taken` holds the older
+    /// calls that the host has taken from the mailbox but has not executed. Status requests are
+    /// returned, for the host to answer.
+    pub(crate) fn give_up(
+        &self,
+        taken: &mut Calls,
+        now: Duration,
+        cutoff: Duration,
+        why: &Error,
+    ) -> GivenUp {
         let mut removed = RemovedCalls::default();
-        removed.remove_from(taken, cutoff, why);
+        removed.remove_from(taken, now, cutoff, why);
         let mut state = self.state.lock();
-        removed.remove_from(&mut state.calls, cutoff, why);
+        removed.remove_from(&mut state.calls, now, cutoff, why);
         self.signal.clear(Work::Status);
         if state.calls.is_empty() {
             self.signal.clear(Work::Calls);
@@ -290,7 +258,7 @@ impl Mailbox {
     #[cfg(feature = "tcp")]
     pub(crate) fn take_remote(&self) -> Calls {
         let calls = &mut self.state.lock().calls;
-        let is_remote = |(_, call): &(Duration, Call)| matches!(call, Call::Remote { .. });
+        let is_remote = |(_, call): &(_, Call)| matches!(call, Call::Remote { .. });
         if !calls.iter().any(is_remote) {
             return Calls::new();
         }
@@ -307,10 +275,10 @@ impl Mailbox {
 
     /// Fails the deferred calls that arrived before `cutoff` with `why`.
     #[cfg(feature = "tcp")]
-    pub(crate) fn give_up_deferred(&self, cutoff: Duration, why: &Error) {
+    pub(crate) fn give_up_deferred(&self, now: Duration, cutoff: Duration, why: &Error) {
         let mut removed = RemovedCalls::default();
         if let Some(deferred) = &mut self.state.lock().deferred {
-            removed.remove_from(deferred, cutoff, why);
+            removed.remove_from(deferred, now, cutoff, why);
         }
         removed.fail();
     }
@@ -319,9 +287,8 @@ impl Mailbox {
     #[cfg(feature = "tcp")]
     pub(crate) fn admit(&self) {
         let mut state = self.state.lock();
-        let now = self.turn_began();
         for (_, call) in state.deferred.take().unwrap_or_default() {
-            state.calls.push_back((now, call));
+            state.calls.push_back((None, call));
         }
         let must_wake = self.signal.raise(Work::Calls);
         drop(state);
@@ -359,9 +326,6 @@ impl Mailbox {
     }
 }
 
-/// The value of `turn_began_us` before the host's first turn. No clock returns it.
-const NO_TURN: u64 = u64::MAX;
-
 /// The calls that a blocked host has removed from its queues.
 #[derive(Default)]
 struct RemovedCalls {
@@ -395,17 +359,18 @@ impl RemovedCalls {
 
     /// Removes from `calls` the status requests, the withheld writes, the cancelled contenders, and
     /// the calls that arrived before `cutoff` and can time out. The other calls keep their order.
-    fn remove_from(&mut self, calls: &mut Calls, cutoff: Duration, why: &Error) {
-        let is_due = |(requested_at, call): &(Duration, Call)| {
-            *requested_at < cutoff
+    fn remove_from(&mut self, calls: &mut Calls, now: Duration, cutoff: Duration, why: &Error) {
+        let mut is_any_due = false;
+        for (since, call) in &mut *calls {
+            is_any_due |= *since.get_or_insert(now) < cutoff
                 || matches!(call, Call::Local(LocalCall::Status(_)))
-                || is_withheld(call)
-        };
+                || is_withheld(call);
+        }
         // A blocked host calls this in every turn, so the queue is rebuilt only when necessary.
-        if !calls.iter().any(is_due) {
+        if !is_any_due {
             return;
         }
-        for (requested_at, call) in mem::take(calls) {
+        for (since, call) in mem::take(calls) {
             match call {
                 Call::Local(LocalCall::Status(promise)) => self.status.push(promise),
                 call if is_withheld(&call) => {
@@ -424,7 +389,7 @@ impl RemovedCalls {
                 Call::Release { id, promise } if self.cancelled.contains(&id) => {
                     self.cancellations.push(promise);
                 }
-                call if requested_at >= cutoff => calls.push_back((requested_at, call)),
+                call if since >= Some(cutoff) => calls.push_back((since, call)),
                 call if call.times_out() => {
                     // A write that times out here leaves a gap, so the session's later writes must
                     // be withheld.
@@ -438,7 +403,7 @@ impl RemovedCalls {
                 mut call => {
                     self.releases
                         .extend(call.take_release_promise().filter(Promise::has_completion));
-                    calls.push_back((requested_at, call));
+                    calls.push_back((since, call));
                 }
             }
         }

@@ -51,7 +51,7 @@ pub(crate) struct Routes {
     pub(crate) local_load: Load,
     /// The start of the current turn.
     pub(crate) now: Duration,
-    /// The part of its timeout that the call which is being submitted has spent in the mailbox.
+    /// The part of its timeout that the call which is being submitted has spent in a queue.
     pub(super) queued_for: Duration,
     /// A lower bound for [`PendingRequest::called_at`] of the requests that have not timed out.
     oldest_request_at: Duration,

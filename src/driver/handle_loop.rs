@@ -51,7 +51,7 @@ pub(super) trait HandleLoop {
         false
     }
 
-    /// Runs the steps of one turn. The caller must have passed `now` to `Mailbox::begin_turn`.
+    /// Runs the steps of one turn.
     fn serve_handles(&mut self, now: Self::Time) -> Served {
         let mut has_more = self.advance(now);
 

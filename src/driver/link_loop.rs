@@ -81,7 +81,6 @@ impl LinkLoop {
 
     /// Sets the current time for the input that follows.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
-        self.shared.mailbox.begin_turn(now);
         self.dispatcher.begin_turn(now);
         self.link.begin_turn(now);
     }
@@ -221,7 +220,7 @@ impl HandleLoop for LinkLoop {
 
     fn submit_calls(&mut self, _has_writes: bool) -> bool {
         self.shared.mailbox.take(&mut self.calls);
-        for (arrived_at, call) in self.calls.drain(..) {
+        for (since, call) in self.calls.drain(..) {
             match call {
                 Call::Local(call) => match call.to_admin_request() {
                     Ok(request) => {
@@ -235,7 +234,7 @@ impl HandleLoop for LinkLoop {
                 // A gateway, such as the ZooKeeper listener, needs the tree of a member in the same
                 // process, so it is refused.
                 Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
-                call => self.dispatcher.call(call, arrived_at, &mut self.link),
+                call => self.dispatcher.call(call, since, &mut self.link),
             }
         }
         false

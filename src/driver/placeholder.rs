@@ -58,7 +58,6 @@ impl PlaceholderEndpoint {
     /// Answers status requests, fails the requests that have timed out, and runs the timers and
     /// tasks of handles. Returns the time of the next turn.
     pub(crate) fn turn(&self, context: &HostContext, now: Now) -> Duration {
-        context.shared.mailbox.begin_turn(now.mono);
         if self.answers_remote_clients {
             self.answer_remote_clients(&context.shared);
         }
@@ -138,7 +137,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
         let error = shared.start.timeout_error(RequestError::NoLeader);
         // This fails the calls from before `cutoff`, and returns all requests for the status. A
         // host would pass the calls that it has already taken, but the placeholder takes none.
-        for promise in shared.mailbox.give_up(&mut Calls::new(), cutoff, &error).status {
+        for promise in shared.mailbox.give_up(&mut Calls::new(), now, cutoff, &error).status {
             let mut status = node.status();
             status.waiting = Some(Waiting::Cluster(why.lock().clone()));
             promise.fill(Ok(status));

@@ -86,13 +86,16 @@ impl Dispatcher {
         }
     }
 
-    /// Handles a call from a client handle. `arrived_at` is its time in the mailbox.
-    pub(crate) fn call(&mut self, call: Call, arrived_at: Duration, endpoint: &mut dyn Endpoint) {
-        // The wait for a blocked host counts against the timeout, or a call could take it twice.
-        // The arrival time of any other call is as old as the host's sleep, and would shorten it.
-        if self.shared.mailbox.has_waited(arrived_at) {
-            self.routes.queued_for =
-                self.now.saturating_sub(self.shared.start.counts_from(arrived_at));
+    /// Handles a call from a client handle, which has been waiting `since` that time, if at all.
+    pub(crate) fn call(
+        &mut self,
+        call: Call,
+        since: Option<Duration>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        // Unless that wait counts against the timeout, the call could take twice as long.
+        if let Some(since) = since {
+            self.routes.queued_for = self.now.saturating_sub(self.shared.start.counts_from(since));
         }
         self.execute(call, endpoint);
         self.routes.queued_for = Duration::ZERO;

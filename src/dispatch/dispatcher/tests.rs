@@ -119,8 +119,8 @@ impl Host {
     fn take_calls(&mut self) {
         let mut calls = Calls::new();
         self.dispatcher.shared.mailbox.take(&mut calls);
-        for (arrived_at, call) in calls {
-            self.dispatcher.call(call, arrived_at, &mut self.link);
+        for (since, call) in calls {
+            self.dispatcher.call(call, since, &mut self.link);
         }
     }
 

@@ -215,7 +215,6 @@ impl Host {
 
     /// Runs the part of a turn that is the same with and without a transport.
     fn run_turn(&mut self, now: Now) -> Turn {
-        self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
         if self.has_ended {
             // `false`: a host that has ended has no work left.

@@ -80,7 +80,7 @@ impl HandleLoop for Host {
             self.renew_view();
         }
         self.disk.count_inputs(frame_count);
-        for (arrived_at, call) in self.calls.drain(..call_count) {
+        for (since, call) in self.calls.drain(..call_count) {
             self.disk.count_inputs(call.requests());
             match call {
                 // A call such as that for the status needs only the node.
@@ -90,7 +90,7 @@ impl HandleLoop for Host {
                     // ZooKeeper listener. It returns the calls that come from neither.
                     let routes = &mut self.dispatcher.routes;
                     if let Some(call) = self.server.call(call, &mut self.node, routes) {
-                        self.dispatcher.call(call, arrived_at, &mut self.node);
+                        self.dispatcher.call(call, since, &mut self.node);
                     }
                 }
             }
@@ -138,7 +138,7 @@ impl Host {
         let refusal = self.node.blocked_error();
         let error = Error::Submit(refusal.clone());
         let GivenUp { status, failed } =
-            self.shared.mailbox.give_up(&mut self.calls, cutoff, &error);
+            self.shared.mailbox.give_up(&mut self.calls, now, cutoff, &error);
         // Handles are notified by each failed call, by each answer to a status request, and
         // possibly by a write queue that has asked for a turn (`has_woken`), whose overdue writes
         // fail next.

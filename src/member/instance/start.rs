@@ -59,7 +59,7 @@ impl Instance {
         // that arrived before `cutoff` have timed out by now.
         let timeout = *shared.request_timeout.lock();
         let error = shared.start.timeout_error(RequestError::NoLeader);
-        shared.mailbox.give_up_deferred(shared.start.cutoff(timeout, now), &error);
+        shared.mailbox.give_up_deferred(now, shared.start.cutoff(timeout, now), &error);
     }
 }
 

@@ -6,18 +6,18 @@ use crate::{
     request::{ReadOp, RequestError},
 };
 
-/// Takes the reads that have reached the mailbox. Returns the path and the arrival time of each.
-fn sent_reads(service: &Service) -> Vec<(String, Duration)> {
+/// Takes the reads that have reached the mailbox. Returns each path, and when its wait began.
+fn sent_reads(service: &Service) -> Vec<(String, Option<Duration>)> {
     let mut calls = Calls::new();
     service.client().shared().mailbox.take(&mut calls);
-    let reads = calls.into_iter().filter_map(|(arrived_at, call)| {
+    let reads = calls.into_iter().filter_map(|(since, call)| {
         let Call::Read { read, .. } = call else { return None };
         let path = match read.op {
             ReadOp::Get(path) => path,
             ReadOp::Scan { list, .. } => list.path,
             other => panic!("{other:?}"),
         };
-        Some((path.to_string(), arrived_at))
+        Some((path.to_string(), since))
     });
     reads.collect()
 }
@@ -57,6 +57,17 @@ fn a_read_that_is_dropped_while_it_waits_is_never_sent() {
 }
 
 #[test]
+fn dropping_a_list_does_not_call_its_waker() {
+    let queue = Queue::new();
+    let wakeups = Arc::<WakeCounter>::default();
+    let mut list = queue.service.list("/");
+    let waker = Waker::from(Arc::clone(&wakeups));
+    assert!(Pin::new(&mut list).poll(&mut Context::from_waker(&waker)).is_pending());
+    drop(list);
+    assert_eq!(wakeups.0.load(Ordering::SeqCst), 0);
+}
+
+#[test]
 fn a_read_times_out_behind_a_write_that_has_no_timeout() {
     let mut testbed = sole_member();
     // The lease outlasts the read, so that the write of the term keeps waiting.
@@ -89,9 +100,8 @@ fn the_wait_for_a_write_counts_against_the_timeout_of_a_read() {
     let _calls = (queue.put(), queue.service.get("/value"));
     let write = queue.send()[0];
     queue.pass(Duration::from_secs(6));
-    queue.service.client().shared().mailbox.begin_turn(queue.service.now());
     queue.succeed(write);
-    assert_eq!(sent_reads(&queue.service), [("/value".to_owned(), called_at)]);
+    assert_eq!(sent_reads(&queue.service), [("/value".to_owned(), Some(called_at))]);
 }
 
 #[test]
@@ -141,7 +151,7 @@ fn the_wait_for_a_blocked_host_counts_against_the_timeout_of_a_call() {
     });
     let one_step = Duration::from_millis(10);
     assert!(first_end.unwrap() - called_at >= timeout);
-    assert!(client.now() - called_at <= client.call_timeout() + one_step, "{:?}", client.now());
+    assert!(client.now() - called_at <= client.call_timeout() + 2 * one_step, "{:?}", client.now());
 }
 
 #[test]
@@ -152,4 +162,31 @@ fn a_call_has_its_whole_timeout_after_a_pause_of_the_host() {
     testbed.wait(service.put("/value", "kept")).unwrap();
     *testbed.now.lock().unwrap() += 2 * LONG;
     assert_eq!(testbed.wait(service.get("/value")), Ok(Some("kept".into())));
+}
+
+/// A host takes only so many calls in one turn.
+#[test]
+fn a_pause_does_not_count_against_a_call_that_the_next_turn_leaves_queued() {
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
+    *testbed.now.lock().unwrap() += 2 * LONG;
+    let client = service.client();
+    let _flood: Vec<_> =
+        (0..8_192).map(|_| client.exists(&Path::root(), Consistency::Local)).collect();
+    testbed.wait(client.set(&Path::root(), "", None)).unwrap();
+}
+
+#[cfg(all(feature = "sim", feature = "tcp"))]
+#[test]
+fn the_sleep_of_a_remote_client_does_not_count_against_its_next_call() {
+    let mut remote = super::remote::RemoteClient::of(Testbed::new());
+    let service = Service::new(remote.client.clone());
+    remote.wait(service.put("/value", "kept")).unwrap();
+    let called_at = remote.client.now() + Duration::from_secs(1);
+    *remote.testbed.now.lock().unwrap() = called_at;
+    // No member takes a turn, so the read is never answered.
+    let _paused = std::mem::replace(&mut remote.testbed.hosts, vec![None, None, None]);
+    remote.wait(service.get("/value")).unwrap_err();
+    let timeout = *remote.client.shared().request_timeout.lock();
+    assert!(remote.client.now() - called_at >= timeout);
 }

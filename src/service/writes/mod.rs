@@ -235,6 +235,6 @@ impl Wake for Inner {
     }
 }
 
-/// The most unresolved writes of one service. It bounds the memory of a caller that keeps writing
-/// during an outage.
+/// The most unresolved writes of one service, and the most reads that wait for them. It bounds the
+/// memory of a caller that keeps making calls during an outage.
 const QUEUED_MAX: usize = 1 << 17;

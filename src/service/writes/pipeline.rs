@@ -91,7 +91,8 @@ impl Pipeline {
         if arrivals.is_empty() {
             return;
         }
-        let deadline = client.call_deadline(client.now());
+        let now = client.now();
+        let deadline = client.call_deadline(now);
         // A write during the member's start gets a later deadline. Deadlines must grow with the
         // position, so such writes lose that extra time once the member has started.
         for earlier in self.deadlines.iter_mut().rev() {
@@ -104,7 +105,7 @@ impl Pipeline {
             self.last_position += 1;
             let position = self.last_position;
             match arrival {
-                Arrival::Read(request) => self.reads.push(position, request, client),
+                Arrival::Read(request) => self.reads.push(position, request, now),
                 Arrival::Callback(callback) => {
                     self.callbacks.insert(position, callback);
                 }

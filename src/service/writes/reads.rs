@@ -4,9 +4,9 @@
 
 use std::{collections::VecDeque, task::Waker, time::Duration};
 
-use super::Arrival;
+use super::{Arrival, QUEUED_MAX};
 use crate::{
-    client::{Client, Completion, answer::Reply, call::Call, completion::Decode},
+    client::{Client, Completion, Error, answer::Reply, call::Call, completion::Decode},
     request::{Output, Read, RequestError},
     service::inner::Inner,
 };
@@ -48,9 +48,11 @@ impl Inner {
 }
 
 impl WaitingReads {
-    pub(super) fn push(&mut self, position: u64, request: Box<ReadRequest>, client: &Client) {
-        let since = client.shared().mailbox.turn_began();
-        self.0.push_back(WaitingRead { position, since, request });
+    pub(super) fn push(&mut self, position: u64, request: Box<ReadRequest>, now: Duration) {
+        if self.0.len() >= QUEUED_MAX {
+            return request.reply.fill(Err(Error::Full { max: QUEUED_MAX }));
+        }
+        self.0.push_back(WaitingRead { position, since: now, request });
     }
 
     /// Sends the reads that precede the oldest unresolved write, unless they are cancelled.

@@ -179,6 +179,7 @@ mod certificates {
     }
 
     #[test]
+    #[allow(deprecated, reason = "only some releases of rustls deprecate this provider")]
     fn custom_configurations_admit_only_members_too() {
         use rustls::{ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier};
         use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
