@@ -191,8 +191,10 @@ impl Cluster {
         let own = host.check_invariants().map_err(|why| ("invariants", format!("on {id}: {why}")));
         observed.and(own).map_err(|(check, why)| self.violation(check, why))?;
         // A member with an empty disk stays in the initial term unless it takes part in Raft, which
-        // it must not do under its old id.
-        if machine.wiped && seen.term > FOUNDING_TERM {
+        // it must not do under its old id. One that joins cannot know that its id is old, and
+        // adopts the term of an append that overtakes its rejection. It must get no further.
+        let has_only_term = seen.commit == 0 && seen.vote == 0;
+        if machine.wiped && seen.term > FOUNDING_TERM && !has_only_term {
             let why = format!("member {id} participates although it has lost its disk");
             return Err(self.violation("identity", why));
         }

@@ -96,6 +96,36 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
     assert!(refused > 30);
 }
 
+/// A server that has lost its disk first joins under its old id. The leader's appends may reach it
+/// before any rejection does.
+#[test]
+fn a_wiped_voter_that_joins_under_its_old_id_follows_the_term_but_never_counts() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let followers: Vec<_> = [1, 2, 3].map(id).into_iter().filter(|&peer| peer != leader).collect();
+    let wiped = followers[0];
+    for follower in followers {
+        cluster.kill(follower);
+    }
+    let mut disk = Disk::new(99);
+    let config = Config::joining(cluster.config(wiped).cluster, wiped).build().expect("valid");
+    cluster.nodes.insert(wiped, Node::open(config, disk.open()).expect("it opens"));
+    cluster.disks.insert(wiped, disk);
+    cluster.lose = Box::new(|frame| matches!(frame.body, Body::Refused { .. }));
+    cluster.drain(wiped);
+
+    let before = cluster.nodes[&leader].status();
+    let write = cluster.submit(leader, plain(create("/a")));
+    cluster.settle();
+    assert_eq!(cluster.nodes[&wiped].status().term, before.term);
+    cluster.run(40);
+    assert_eq!(cluster.nodes[&leader].status().commit, before.commit);
+    assert!(!matches!(cluster.answer(leader, write), Some(Output::Reply { result: Ok(_), .. })));
+    assert!(!cluster.nodes[&wiped].has_state() && cluster.disks[&wiped].entries.is_empty());
+    // A heartbeat shows it the loss, for which a server that heals takes a new id.
+    assert!(matches!(cluster.nodes[&wiped].ended(), Some(Ended::Consensus { .. })));
+}
+
 #[test]
 fn a_rolled_back_disk_is_refused() {
     let mut cluster = Cluster::elected(3);
