@@ -54,6 +54,8 @@ pub(crate) async fn run(mut host: Host, listener: TcpListener) -> Outcome<Ended>
             let _ = queue.try_send(message.bytes);
         }
         if let Some(ended) = turn.ended {
+            // A drop would close the listener only later, when a restart may need its address.
+            tasks.shutdown().await;
             return Ok(ended);
         }
         let _ = timeout(turn.timeout, host.woken()).await;
