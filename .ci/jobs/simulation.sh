@@ -25,6 +25,8 @@ swarm() {
     "$program" --from 27002026 --seeds 1 --keep-going 1
     # In this seed, a paused candidate wins its term after a later leader has committed entries.
     "$program" --from 4272143994295 --seeds 1 --keep-going 1
+    # In this seed, a vote moves back to its founder when a stale name leaves the last DNS cache.
+    "$program" --instances 41000063
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
     "$program" --anchored --seeds 400

@@ -42,6 +42,8 @@ pub(super) struct Names {
     pub(super) stale: Option<(usize, Ipv4Addr)>,
     /// The address and its expiry, by the resolving machine and the resolved one.
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
+    /// The last time at which a cache has replaced an outdated address.
+    pub(super) corrected_at: Duration,
     /// The names that are not those of one machine.
     pub(super) shared: BTreeMap<String, DnsRecord>,
     /// Overrides of names for single machines. The key is the resolving machine and the name. The
@@ -95,6 +97,7 @@ impl Names {
             dns_delay: Duration::from_millis([0, 0, 100][rng.below(3) as usize]),
             stale: None,
             dns_cache: BTreeMap::new(),
+            corrected_at: Duration::ZERO,
             shared: BTreeMap::new(),
             views: BTreeMap::new(),
             has_sidecars: rng.below(4) == 0,
@@ -290,6 +293,9 @@ impl Cluster {
         let fresh = (ip, self.now + self.names.dns_ttl);
         let cached = self.names.dns_cache.entry((from, named)).or_insert(fresh);
         if cached.1 <= self.now {
+            if cached.0 != ip {
+                self.names.corrected_at = self.now;
+            }
             *cached = fresh;
         }
         Some(IpAddr::V4(cached.0))

@@ -100,7 +100,10 @@ impl World {
 
     pub(super) fn check_progress(&mut self) -> Result<(), String> {
         let states: Vec<MachineState> = (0..self.size).map(|at| self.state(at)).collect();
-        if states != self.progress.states || self.may_hand_over() {
+        // A stale name ends for each machine only when its cache expires. A vote may then move back
+        // to a founder, which is unready until it has that vote.
+        let has_name_changed = self.cluster.names.corrected_at > self.progress.disturbed_at;
+        if states != self.progress.states || has_name_changed || self.may_hand_over() {
             self.progress.states = states;
             self.disturb();
         }
@@ -208,3 +211,32 @@ impl World {
 
 /// The time between two rounds of calls.
 const CALL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Conditions, run::Run},
+        *,
+    };
+
+    #[test]
+    fn a_stale_name_disturbs_until_the_caches_have_expired() {
+        let result = Run::new(3, 3, Conditions::draw(1), 1).execute(|run| {
+            let ttl = Duration::from_secs(5);
+            run.world.cluster.names.dns_ttl = ttl;
+            run.heal("the cluster is bootstrapped")?;
+            let names = &mut run.world.cluster.names;
+            names.stale = Some((0, names.unused_ip()));
+            run.world.run_for(ttl * 3 / 2)?;
+
+            run.world.cluster.names.heal();
+            run.world.run_for(Duration::from_millis(100))?;
+            let healed_at = run.world.progress.disturbed_at;
+            run.world.run_for(ttl * 2)?;
+            let disturbed_at = run.world.progress.disturbed_at;
+            assert!(disturbed_at > healed_at && disturbed_at < healed_at + ttl * 2);
+            Ok(())
+        });
+        result.unwrap();
+    }
+}
