@@ -422,3 +422,53 @@ fn is_deferrable(call: &Call) -> bool {
 fn is_withheld(call: &Call) -> bool {
     call.session_write().is_some_and(|(session, seen)| session.withholds(seen))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        client::Completion,
+        op::Identities,
+        request::{Caller, Consistency, Output, Read, ReadOp},
+    };
+
+    const WHY: Error = Error::PlaceLost;
+    const NOW: Duration = Duration::from_secs(100);
+    const LATER: Duration = Duration::from_secs(101);
+
+    fn read(mailbox: &Mailbox) -> Completion<Output> {
+        let (completion, reply) = Completion::pair();
+        let caller = Caller::Plain(Identities::none());
+        let read = Read { caller, op: ReadOp::Barrier, consistency: Consistency::Local };
+        mailbox.call(Call::Read { read, reply });
+        completion
+    }
+
+    #[test]
+    fn a_call_waits_from_when_it_is_first_found_and_a_release_outlasts_its_timeout() {
+        let mailbox = Mailbox::new(8);
+        let mut taken = Calls::new();
+        let first = read(&mailbox);
+        mailbox.take(&mut taken);
+        let second = read(&mailbox);
+        let (release, promise) = Completion::pair();
+        mailbox.call(Call::Release { id: 1, promise });
+
+        assert_eq!(mailbox.give_up(&mut taken, NOW, NOW, &WHY).failed, 0);
+        assert_eq!(mailbox.give_up(&mut taken, LATER, LATER, &WHY).failed, 3);
+        assert!(first.is_done() && second.is_done() && release.is_done());
+        assert!(mailbox.is_releasing());
+    }
+
+    #[cfg(feature = "tcp")]
+    #[test]
+    fn a_deferred_call_times_out() {
+        let mailbox = Mailbox::new(8);
+        mailbox.defer();
+        let deferred = read(&mailbox);
+        mailbox.give_up_deferred(NOW, NOW, &WHY);
+        assert!(!deferred.is_done());
+        mailbox.give_up_deferred(LATER, LATER, &WHY);
+        assert_eq!(deferred.wait().map(drop), Err(WHY));
+    }
+}

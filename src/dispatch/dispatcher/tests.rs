@@ -491,3 +491,20 @@ fn a_follower_of_a_replaced_node_is_loaded_again_by_the_time_that_a_write_has_su
     let is_load = |message: &ClientMessage| matches!(message.what, ClientPayload::Watch { .. });
     assert!(host.sent().iter().any(is_load));
 }
+
+#[test]
+fn the_wait_of_a_call_shortens_only_its_own_timeout() {
+    let second = Duration::from_secs(1);
+    let mut host = Host::new(Shared::remote);
+    host.dispatcher.begin_turn(10 * second);
+    host.dispatcher.give_up(9 * second);
+    let exists = || host.client.exists(&crate::Path::root(), crate::Consistency::Local);
+    let [waited, fresh] = [exists(), exists()];
+    let mut calls = Calls::new();
+    host.dispatcher.shared.mailbox.take(&mut calls);
+    for ((_, call), since) in calls.into_iter().zip([Some(second), None]) {
+        host.dispatcher.call(call, since, &mut host.link);
+    }
+    host.dispatcher.give_up(9 * second);
+    assert!(waited.is_done() && !fresh.is_done());
+}

@@ -512,6 +512,10 @@ fn the_new_reads_return_the_current_state() {
     let found = fixture.read(world(), ReadOp::Owned { lease, after: None });
     let Ok(ReadOutcome::Owned(first)) = found else { panic!("{found:?}") };
     assert_eq!((first.paths, first.resume), (vec![path("/q/e")], None));
+    // The turn's budget is charged for those that were passed over.
+    let anonymous = fixture.cluster.node(id(1)).view().seen_by(crate::Identities::none());
+    let (_, hidden) = anonymous.owned_and_hidden(lease, None).expect("the session lives");
+    assert_eq!(hidden, crate::View::OWNED_MAX);
     // A caller that may read them gets two pages.
     let superuser = crate::Identities::superuser();
     let view = fixture.cluster.node(id(1)).view().seen_by(superuser);

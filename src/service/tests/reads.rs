@@ -57,6 +57,20 @@ fn a_read_that_is_dropped_while_it_waits_is_never_sent() {
 }
 
 #[test]
+fn the_reads_that_wait_are_bounded() {
+    let queue = Queue::new();
+    let max = 1 << 17;
+    let _put = queue.put();
+    for _ in 1..max {
+        drop(queue.service.get("/a"));
+    }
+    let [last, mut refused] = [(); 2].map(|()| queue.service.get("/a"));
+    queue.send();
+    assert!(!last.is_done());
+    assert_eq!(refused.try_take(), Some(Err(Error::Full { max })));
+}
+
+#[test]
 fn dropping_a_list_does_not_call_its_waker() {
     let queue = Queue::new();
     let wakeups = Arc::<WakeCounter>::default();
