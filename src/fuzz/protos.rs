@@ -24,7 +24,10 @@ pub(super) fn mutated(proto: &[u8], near: &[u64], input: &mut Input) -> Vec<u8> 
 /// Mutates a protobuf message that is nested `depth` levels deep. Bytes that are no protobuf
 /// message are scrambled.
 fn deeper(proto: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
-    let Some(mut fields) = fields(proto).filter(|_| depth < DEPTH_MAX) else {
+    if depth >= DEPTH_MAX {
+        return scrambled(proto, input);
+    }
+    let Some(mut fields) = fields(proto) else {
         return scrambled(proto, input);
     };
     // The low three bits select the mutation, and the others the field: remove it, repeat it, set

@@ -199,9 +199,12 @@ impl Recovery<'_> {
     /// only `CREDIT` events. That is the case in runs with `marks` (progress notifications).
     fn credit_trips(&self, cluster: &Cluster) -> u32 {
         let journal = self.journal.borrow();
+        if !journal.marks {
+            return 0;
+        }
         let backlogs =
             self.live(cluster).into_iter().map(|node| journal.watches.backlog(&watch_of(node)));
-        let backlog = backlogs.max().filter(|_| journal.marks).unwrap_or(0);
+        let backlog = backlogs.max().unwrap_or(0);
         u32::try_from(backlog).unwrap_or(u32::MAX) / CREDIT
     }
 
