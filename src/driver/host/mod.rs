@@ -490,8 +490,10 @@ impl Host {
         }
         self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
 
-        // If another host follows, the handles stay open, and only their pending calls fail.
-        let is_last = !self.has_successor || self.shared.signal.is_stopped() || thread::panicking();
+        // If another host follows, the handles stay open, and only their pending calls fail. None
+        // follows a panic, so those calls must not be told to retry.
+        let has_panicked = self.shared.signal.has_panicked() || thread::panicking();
+        let is_last = !self.has_successor || self.shared.signal.is_stopped() || has_panicked;
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
         self.shared.mailbox.detach_host(&gone);
         self.shared.published.publish(None);

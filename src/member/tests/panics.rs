@@ -5,7 +5,7 @@ use std::{fmt, io, sync::atomic::AtomicBool};
 
 use super::*;
 use crate::{
-    Error,
+    Consistency, Error, Path,
     tcp::{ANY_NODE, DiscoveryHandler},
 };
 
@@ -68,6 +68,23 @@ fn a_panic_of_a_task_stops_a_member_with_or_without_a_node() {
         member.client().spawn(async { panic!("a bug") });
         assert_stops(&member);
     }
+}
+
+#[test]
+fn a_call_that_is_queued_at_a_panic_is_not_told_to_retry() {
+    let at: [String; 1] = addresses();
+    let world = World::new(&at);
+    let member = world.start("1", &at[0]);
+    ready(&[&member]);
+    let client = member.client().clone();
+    let (sender, queued) = std::sync::mpsc::channel();
+    // Tasks run last in a turn, so the call is still in the mailbox when the host stops.
+    member.client().spawn(async move {
+        sender.send(client.get(&Path::root(), Consistency::Linearizable)).unwrap();
+        panic!("a bug")
+    });
+    let error = queued.recv().unwrap().wait().unwrap_err();
+    assert!(matches!(&error, Error::Closed { why, .. } if why.contains("panic")), "{error}");
 }
 
 #[test]
