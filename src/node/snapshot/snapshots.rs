@@ -284,6 +284,13 @@ impl Node {
         let election_ticks = u64::from(self.config.election_ticks);
         let is_same = incoming.id == offered;
 
+        // A sender keeps one transfer for each peer, so it no longer serves the earlier one. During
+        // a wait for that one, the log could outgrow the offered snapshot too, again and again.
+        let is_withdrawn = incoming.from == from && offered.index > incoming.id.index;
+        if is_withdrawn && incoming.decoded.is_none() {
+            return false;
+        }
+
         let mut answer = None;
         if incoming.durable {
             let leader = (from, self.consensus.term());

@@ -83,6 +83,34 @@ fn a_transfer_resumes_after_a_long_silence() {
 }
 
 #[test]
+fn a_transfer_that_the_log_has_outgrown_gives_way_to_the_next_offer_at_once() {
+    let mut cluster = cluster();
+    let (leader, lagging) = lagging(&mut cluster);
+    cluster.lose = Box::new(|frame| matches!(frame.body, Body::SnapshotChunk(_)));
+    cluster.start(lagging);
+    cluster.run(5);
+    let incoming =
+        |cluster: &Cluster| cluster.nodes[&lagging].transfers.incoming.as_ref().unwrap().id;
+    let outgrown = incoming(&cluster);
+    fill(&mut cluster, leader, "later", 200);
+    cluster.run(3);
+    let offered = cluster.nodes[&leader].transfers.outgoing[&lagging].id;
+    assert!(offered.index > outgrown.index);
+    assert_eq!(incoming(&cluster), offered);
+
+    // Neither a delayed offer nor that of another member ends a transfer that is still served.
+    let other = (1..=3).map(id).find(|it| ![leader, lagging].contains(it)).expect("a third");
+    for (from, index) in [(leader, outgrown.index), (other, offered.index + 1)] {
+        tell(&mut cluster, from, lagging, Body::SnapshotOffer { index, term: offered.term });
+        cluster.drain(lagging);
+        assert_eq!(incoming(&cluster), offered);
+    }
+    cluster.lose = Box::new(|_| false);
+    cluster.run(20);
+    assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
+}
+
+#[test]
 fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_installed() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
