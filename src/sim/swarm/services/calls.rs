@@ -206,8 +206,11 @@ fn possible_deletions<'a>(
 
 /// Checks that each value that disappeared was removed by a delete of its own.
 fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), Failure> {
-    // Using the delete that ends first leaves the others for later removals.
-    deletions.sort_by_key(|deletion| *deletion.range.end());
+    // Using the delete that ends first leaves the others for later removals. A fenced one ends with
+    // its term, even if its result is read much later.
+    deletions.sort_by_cached_key(|deletion| {
+        log.history.last_admitting(deletion.token).min(*deletion.range.end())
+    });
     for (position, version) in log.history.versions().iter().enumerate() {
         for event in version.events.iter().filter(|event| event.kind == EventKind::Deleted) {
             let Some(before) = event.before.as_ref().filter(|content| content.stat.owner.is_none())
@@ -274,4 +277,62 @@ fn check_registrations(log: &Log, service: &ServiceLog) -> Result<(), Failure> {
 /// Returns the number of znodes that the registration `call` has.
 pub(super) fn registered(version: &Version, call: CallId) -> usize {
     version.children(REGISTRY).filter(|znode| CallId::of(&znode.data) == Some(call)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{
+        super::{Options, Recipes},
+        *,
+    };
+    use crate::{
+        id::{LeaseId, NodeId},
+        op::{Content, Event, Stat},
+    };
+
+    #[test]
+    fn a_fenced_delete_accounts_for_a_removal_within_its_term() {
+        let mut log = Log::new(Options {
+            pace: Duration::ZERO,
+            short_ttl: Duration::ZERO,
+            fast_takeover: None,
+            is_reliable: true,
+            is_remote: false,
+            has_old_rules: false,
+            oversized_bytes: 0,
+            recipes: Recipes::ALL,
+        });
+        let [claim, path]: [Path; 2] = ["/claim", "/value"].map(|text| text.parse().unwrap());
+        let process = log.add_process(NodeId::new(1).unwrap());
+        let service = log.add_service(process);
+        let put = Request::Put { path: path.clone(), token: None };
+        let data = log.add_call(service, put, Expect::Success).data();
+
+        // The value is removed twice: once within the term, and once after it.
+        let (created, deleted) = (EventKind::Created, EventKind::Deleted);
+        let changes = [
+            (created, &claim),
+            (created, &path),
+            (deleted, &path),
+            (deleted, &claim),
+            (created, &path),
+            (deleted, &path),
+        ];
+        for (zxid, (kind, path)) in (1..).map(Zxid::new).zip(changes) {
+            let owner = if *path == claim { LeaseId::new(1) } else { None };
+            let stat = Stat { owner, ..Stat::default() };
+            let content = Some(Box::new(Content { data: data.clone(), stat }));
+            let (before, after) = if kind == created { (None, content) } else { (content, None) };
+            let path = path.clone();
+            let (czxid, acl, acl_above) = (zxid, None, None);
+            log.history.push(Event { zxid, kind, path, czxid, before, after, acl, acl_above });
+        }
+
+        let fenced = || Deletion { path: &path, token: Some(Zxid::new(1)), range: 0..=usize::MAX };
+        let unfenced = Deletion { path: &path, token: None, range: 0..=changes.len() };
+        assert!(check_durability(&log, vec![unfenced, fenced()]).is_ok());
+        assert!(check_durability(&log, vec![fenced(), fenced()]).is_err());
+    }
 }

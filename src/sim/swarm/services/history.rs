@@ -84,7 +84,7 @@ impl History {
     }
 
     /// Applies an event to the latest version. The first event of a transaction starts a new one.
-    fn push(&mut self, event: Event) {
+    pub(super) fn push(&mut self, event: Event) {
         if self.latest().events.last().is_none_or(|last| last.zxid != event.zxid) {
             let znodes = self.latest().znodes.clone();
             self.versions.push(Version { applied: self.now, events: Vec::new(), znodes });
@@ -128,6 +128,11 @@ impl History {
     /// Returns the newest position that any member had applied when `moment` ended.
     pub(super) fn after(&self, moment: Moment) -> usize {
         self.versions.partition_point(|version| version.applied.step <= moment.step) - 1
+    }
+
+    /// Returns the last position at which a write with this fencing token may be applied, or 0.
+    pub(super) fn last_admitting(&self, token: Option<Zxid>) -> usize {
+        self.versions.iter().rposition(|version| version.admits(token)).unwrap_or(0)
     }
 
     /// Returns the first position in `range` at which `condition` holds.
