@@ -527,8 +527,11 @@ impl Deployment {
                 let machine = &self.cluster.machines[at];
                 let address = format!("{}:{}", machine.settings().ip, super::process::PORT);
                 let is_member = machine.node().is_some_and(|node| {
+                    // A survivor without a quorum stays ready until it notices the loss.
+                    let has_quorum = 2 * voters.len() > node.voters().count();
                     Some(node.namespace().lineage()) == record.lineage()
                         && node.voters().count() <= VOTERS
+                        && has_quorum
                 });
                 is_member
                     && record.members.contains(&address)

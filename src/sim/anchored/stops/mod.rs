@@ -204,6 +204,18 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_has_just_lost_its_quorum_is_not_a_healthy_cluster() {
+        let mut world = Deployment::with_schedules(Conditions::IDEAL, 0);
+        world.scale_to(3).unwrap();
+        let leader = world.leader(PRODUCTION).unwrap();
+        for follower in (0..3).filter(|&at| at != leader) {
+            world.kill(follower);
+        }
+        assert!(world.is_ready(leader));
+        assert!(!world.is_healthy(PRODUCTION));
+    }
+
+    #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
         // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
         assert_eq!([scripts::cases().len(), phases::cases().len()], [80, 96]);
