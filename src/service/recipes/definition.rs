@@ -15,7 +15,7 @@ use crate::{
     path::Path,
     recipes::layout::sequence,
     request::Consistency,
-    service::{inner::Inner, writer::Writer},
+    service::{inner::Inner, writer::Writer, writes::unchanged},
 };
 
 /// The znodes that a recipe needs.
@@ -149,14 +149,23 @@ impl Definition {
                 let data = self.data();
                 let write_marker = match (self.is_container, stat) {
                     // A persistent znode gets its marker in a write of its own, which also creates
-                    // its parents. `None` makes the caller read again, and then create the parts.
-                    (false, _) => {
+                    // its parents, even under rules without `Put`. `None` makes the caller read
+                    // again, and then create the parts.
+                    (false, _) if self.companions.is_empty() => {
                         return writer.compare_and_put(path, stat, data).await.map(|_| None);
                     }
-                    (true, None) => create(&path, data, CreateMode::Container),
-                    (true, Some(stat)) => Op::Set { path, data, version: Some(stat.version) },
+                    // An operator's command is accepted as soon as the marker exists. A resumption
+                    // that came before the inherited pause would succeed without an effect.
+                    (false, _) => {
+                        let guard = unchanged(&path, stat.map(|stat| stat.mzxid));
+                        Txn::all([Op::Put { path, data }]).guard(guard)
+                    }
+                    (true, None) => Txn::all([create(&path, data, CreateMode::Container)]),
+                    (true, Some(stat)) => {
+                        Txn::all([Op::Set { path, data, version: Some(stat.version) }])
+                    }
                 };
-                (self.data(), Txn::all([write_marker]))
+                (self.data(), write_marker)
             }
         };
 
@@ -188,7 +197,8 @@ impl Definition {
                 Some(
                     OpError::NodeExists { .. }
                     | OpError::NoNode { .. }
-                    | OpError::BadVersion { .. },
+                    | OpError::BadVersion { .. }
+                    | OpError::GuardFailed { .. },
                 ),
                 _,
             ) => Ok(None),
@@ -403,6 +413,35 @@ mod tests {
                 testbed.wait(definition.ensure(&service.inner)).unwrap();
             }
             assert_eq!(testbed.until("its end", |_| attempt.as_mut().now_or_never()), Ok(None));
+        }
+    }
+
+    #[test]
+    fn a_marker_never_exists_without_its_companions() {
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
+        testbed.wait(service.put("/parent/child", "")).unwrap();
+        for path in ["/absent/with/its/parents", "/parent"] {
+            let path = Path::new(path).unwrap();
+            let companion = path.join("paused").unwrap();
+            let definition = Definition {
+                path: path.clone(),
+                marker: "quorate:test",
+                size: None,
+                is_container: false,
+                is_shared: false,
+                parts: vec![(path.join("part").unwrap(), Bytes::new())],
+                companions: vec![(companion.clone(), Bytes::new())],
+            };
+            // Two callers race, and the loser finds the znodes of the winner.
+            let callers = [(); 2].map(|()| definition.ensure(&service.inner));
+            for caller in callers {
+                assert_eq!(testbed.wait(caller), Ok(definition.data()));
+            }
+            let [own, companion] = [path, companion].map(|path| {
+                testbed.wait(service.client().exists(&path, Consistency::Linearizable))
+            });
+            assert_eq!(own.unwrap().unwrap().mzxid, companion.unwrap().unwrap().czxid);
         }
     }
 
