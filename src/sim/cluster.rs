@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::sim::names::Names;
 use crate::{
     config::{Config, ConfigBuilder},
-    id::NodeId,
+    id::{NodeId, Zxid},
     op::Identities,
     sim::{
         Application, Builder, Deed, FaultEvent, FaultId, FaultKind, Plan, Rng, Strengths,
@@ -128,6 +128,8 @@ pub struct Cluster {
     /// The hash of all events so far.
     pub(super) trace: u64,
     pub(super) turns: u64,
+    /// The newest transaction that any member has applied, even in the last turn of its process.
+    pub(super) newest_applied: Zxid,
 }
 
 impl Cluster {
@@ -183,6 +185,7 @@ impl Cluster {
             invariants: builder.invariants,
             trace: seed,
             turns: 0,
+            newest_applied: Zxid::ZERO,
         };
         configs.into_iter().for_each(|config| cluster.add_machine(config));
         // Spare founders at random, until the remaining victims are a minority.

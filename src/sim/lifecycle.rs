@@ -79,6 +79,7 @@ impl Cluster {
         let machine = &self.machines[at];
         let node = machine.node().expect("it has just been turned");
         let member = node.id();
+        self.newest_applied = self.newest_applied.max(node.namespace().zxid());
         // A copy that runs beside its original would contradict the original's votes and log.
         let history = if machine.is_duplicate { None } else { self.histories.of(node) };
         let is_dark = machine.disk.is_dark();

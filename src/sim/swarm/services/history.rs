@@ -18,6 +18,9 @@ pub(super) struct History {
     versions: Vec<Version>,
     /// The newest transaction that was read, whether or not it changed the subtree.
     zxid: Zxid,
+    /// The steps in which later transactions were applied, each with the newest one. Their process
+    /// has ended in the same step, so they can be read only once a member applies them again.
+    unread: Vec<(Moment, Zxid)>,
     now: Moment,
     /// Whether no transaction was missed.
     is_complete: bool,
@@ -55,6 +58,7 @@ impl History {
             root: ROOT.parse().expect("valid"),
             versions: vec![Version::default()],
             zxid: Zxid::ZERO,
+            unread: Vec::new(),
             // The empty tree has step 0, so that `before` finds a position for every moment.
             now: Moment { step: 1, time: Duration::ZERO },
             is_complete: true,
@@ -80,6 +84,10 @@ impl History {
             }
             self.zxid = namespace.zxid();
         }
+        self.unread.retain(|(_, zxid)| *zxid > self.zxid);
+        if cluster.newest_applied > self.unread.last().map_or(self.zxid, |(_, zxid)| *zxid) {
+            self.unread.push((self.now, cluster.newest_applied));
+        }
         self.now = Moment { step: self.now.step + 1, time: cluster.now() };
     }
 
@@ -87,7 +95,9 @@ impl History {
     pub(super) fn push(&mut self, event: Event) {
         if self.latest().events.last().is_none_or(|last| last.zxid != event.zxid) {
             let znodes = self.latest().znodes.clone();
-            self.versions.push(Version { applied: self.now, events: Vec::new(), znodes });
+            let earlier = self.unread.iter().find(|(_, zxid)| event.zxid <= *zxid);
+            let applied = earlier.map_or(self.now, |(step, _)| *step);
+            self.versions.push(Version { applied, events: Vec::new(), znodes });
         }
         let version = self.versions.last_mut().expect("never empty");
         match &event.after {
@@ -167,5 +177,35 @@ impl Version {
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.3} s", self.time.as_secs_f64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::CreateMode;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_transaction_counts_from_its_first_application_although_that_process_ends() {
+        let mut cluster = Cluster::builder().nodes(1).build().unwrap();
+        let mut history = History::new();
+        cluster.run_for(3 * SECOND).unwrap();
+        history.record(&cluster);
+
+        let node = cluster.nodes()[0];
+        let client = cluster.client(node).unwrap();
+        let created = client.create(&history.root, "", CreateMode::Persistent);
+        cluster.run_until(SECOND, |_| created.is_done().then_some(())).unwrap();
+        cluster.crash(node, None, SECOND);
+        let acknowledged = history.now();
+        history.record(&cluster);
+        assert_eq!(history.versions().len(), 1, "no member has the transaction");
+
+        cluster.run_for(5 * SECOND).unwrap();
+        history.record(&cluster);
+        assert_eq!(history.after(acknowledged), 1);
+        assert_eq!(history.before(acknowledged), 0);
     }
 }
