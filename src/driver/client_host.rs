@@ -253,6 +253,12 @@ impl ClientHost {
         self.channels.member()
     }
 
+    /// Returns whether further requests have to wait for the rest of a frame.
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_uploading(&self) -> bool {
+        self.channels.is_uploading()
+    }
+
     /// Reads the clocks, for [`turn`](Self::turn).
     pub fn now(&self) -> Now {
         match self.turn_clock {

@@ -220,6 +220,12 @@ impl ClientChannels {
         self.connection.as_ref().map(|connection| connection.member)
     }
 
+    /// Returns whether further requests have to wait for the rest of a frame.
+    #[cfg(feature = "sim")]
+    pub(crate) fn is_uploading(&self) -> bool {
+        self.connection.as_ref().is_some_and(|used| used.channel.sender.is_within_frame())
+    }
+
     /// Carries out one action of the dialer.
     fn act(&mut self, action: DialAction, now: Duration) {
         match action {

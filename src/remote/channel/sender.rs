@@ -186,6 +186,12 @@ impl Sender {
         overtaken.chain(self.timeout_at()).min()
     }
 
+    /// Returns whether the rest of a frame waits for the acknowledgement of earlier segments.
+    #[cfg(feature = "sim")]
+    pub(super) fn is_within_frame(&self) -> bool {
+        self.unsent.is_some()
+    }
+
     /// Appends the next segment. Returns `false` if there is nothing to send.
     fn extend_window(&mut self, next_frame: impl FnOnce() -> Option<Bytes>) -> bool {
         let Some(mut rest) = self.unsent.take().or_else(next_frame) else { return false };

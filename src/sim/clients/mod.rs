@@ -82,6 +82,14 @@ impl Outside {
         }
     }
 
+    /// Returns whether a frame of the client needs more segments than may be in flight.
+    pub(super) fn is_uploading(&self) -> bool {
+        match self {
+            Self::Remote(_) => false,
+            Self::Worker(worker) => worker.is_uploading(),
+        }
+    }
+
     /// Returns whether the client knows only the address of a load balancer.
     pub(super) fn is_balanced(&self) -> bool {
         matches!(self, Self::Remote(remote) if remote.is_balanced())

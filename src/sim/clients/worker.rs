@@ -68,6 +68,10 @@ impl Worker {
         self.host.member()
     }
 
+    pub(super) fn is_uploading(&self) -> bool {
+        self.host.is_uploading()
+    }
+
     pub(super) fn next_at(&self) -> Duration {
         self.turns_at
     }

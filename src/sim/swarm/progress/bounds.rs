@@ -37,6 +37,8 @@
 //! - A remote client may use a faulty member that still responds, or a load balancer with such a
 //!   member behind it. The client is excused meanwhile, and afterwards for as long as if its member
 //!   had fallen silent.
+//! - A worker is excused while it sends a frame that has more segments than may be in flight. With
+//!   messages of 256 bytes, a value of 8 KiB can take five round trips.
 //!
 //! Any other fault of a minority excuses no other client.
 //!

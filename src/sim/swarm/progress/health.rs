@@ -195,6 +195,10 @@ impl Health {
         let now = cluster.now();
         let own = &cluster.machines[at];
         let client = own.process()?.outside.as_ref()?;
+        // The bounds allow one trip for a request, but it waits behind the client's earlier bytes.
+        if client.is_uploading() {
+            self.timelines[at].interrupt(now);
+        }
         let breaks = std::mem::replace(&mut self.timelines[at].breaks, client.breaks());
         // The simulator also breaks connections at random, without any fault of a machine.
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);

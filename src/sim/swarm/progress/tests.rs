@@ -7,7 +7,7 @@
 use testkit::length;
 
 use super::*;
-use crate::sim::{Builder, network::Datagrams, world::World};
+use crate::sim::{Builder, clients::ClientKind, network::Datagrams, world::World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -41,6 +41,27 @@ fn keep_alives_that_take_longer_than_their_bound_are_reported() {
     let (mut cluster, _) = probed(slow);
     let violation = cluster.run_for(60 * SECOND).expect_err("the bounds allow for 0.5 s");
     assert_eq!(violation.check, "kept leases");
+}
+
+#[test]
+fn a_worker_is_excused_only_while_it_sends_a_large_value_in_small_messages() {
+    let world = World::apart(Duration::from_millis(300));
+    let builder = world.configure(Cluster::builder()).clients(ClientKind::Worker);
+    let builder = builder.config(|config| config.frame_bytes_max(256));
+    let (mut cluster, progress) = probed_with(Bounds::new(&world, true), builder);
+    // Wait until the excuses for the start of the cluster have ended.
+    cluster.run_for(25 * SECOND).expect("nothing breaks");
+    let nodes = cluster.nodes();
+    let began = cluster.now();
+    let process = cluster.machines[0].process().expect("it runs");
+    let client = process.outside.as_ref().expect("a worker").client();
+    let write = client.set(&crate::path::Path::root(), vec![7; 30_000], None);
+    cluster.run_for(6 * SECOND).unwrap_or_else(|violation| panic!("{violation}"));
+
+    assert!(write.wait().is_ok());
+    let calm_from = progress.borrow().calm_from(&cluster, &nodes[..1]);
+    assert!((began + SECOND / 2..began + 2 * SECOND).contains(&calm_from), "{calm_from:?}");
+    assert!(progress.borrow().calm_from(&cluster, &nodes[1..]) < began);
 }
 
 #[test]
