@@ -339,7 +339,7 @@ impl Node {
         // renewed a lease. `idle_ticks` detects such an entry by this index.
         self.clock.last_index = self.consensus.last_index();
 
-        self.tick_freshness(previous);
+        self.tick_freshness();
         self.drain.is_due = true;
         self.warn_of_hung_write();
         self.tick_consensus();

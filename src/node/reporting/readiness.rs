@@ -89,6 +89,13 @@ struct StuckEntries {
     bytes: u64,
 }
 
+/// A position in the log, and a time at which the log did not reach it yet.
+#[derive(Clone, Copy, Debug, Default)]
+struct TimedEntry {
+    index: u64,
+    absent_at: Duration,
+}
+
 /// The evidence of how recent a member's tree is.
 #[derive(Debug)]
 pub(in crate::node) struct Freshness {
@@ -102,6 +109,8 @@ pub(in crate::node) struct Freshness {
     /// began. Invariant: the times are distinct, ascending, and at most `limit` apart. Checked by
     /// `check_invariants`.
     read_indexes: VecDeque<(u64, Duration)>,
+    /// The entry whose commit is a leader's next evidence.
+    timed_entry: TimedEntry,
     /// The commit index at the last tick.
     commit: u64,
     /// The last time at which the commit index had advanced or covered the whole log.
@@ -168,16 +177,29 @@ impl Node {
         facts.check().is_ok()
     }
 
-    /// Updates the evidence at a tick. `previous` is the time of the tick before.
-    pub(in crate::node) fn tick_freshness(&mut self, previous: Duration) {
+    /// Updates the evidence at a tick.
+    pub(in crate::node) fn tick_freshness(&mut self) {
         let commit = self.consensus.commit();
         let has_advanced = mem::replace(&mut self.freshness.commit, commit) < commit;
-        if has_advanced && self.consensus.committed_in_term() {
-            // On a leader that has committed in its own term, a commit replaces a read round: it
-            // shows that a quorum has followed this leader since the previous tick.
-            self.freshness.confirmed(commit, previous);
-        }
+        self.confirm_by_commit(commit);
         self.detect_stall(commit, has_advanced);
+    }
+
+    /// Lets a leader's commit replace a read round that began before the entry was appended.
+    ///
+    /// The time of the commit itself proves nothing. The acknowledgements may have waited during a
+    /// pause of this process, in which another leader has committed entries.
+    fn confirm_by_commit(&mut self, commit: u64) {
+        let TimedEntry { index, absent_at } = self.freshness.timed_entry;
+        let last_index = self.consensus.last_index();
+        if index <= commit && self.consensus.committed_in_term() {
+            self.freshness.confirmed(commit, absent_at);
+        } else if index <= last_index && self.leadership.is_some() {
+            // The entry is still on its way to a quorum.
+            return;
+        }
+        self.freshness.timed_entry =
+            TimedEntry { index: last_index + 1, absent_at: self.clock.now.mono };
     }
 
     /// Records that entries are stuck if they have been waiting for too long without any commit.
@@ -276,6 +298,7 @@ impl Freshness {
             current_at: None,
             has_been_current: false,
             read_indexes: VecDeque::new(),
+            timed_entry: TimedEntry::default(),
             commit: 0,
             committed_at: None,
             own_stuck_entries: None,

@@ -2,6 +2,8 @@
 //!
 //! A member without reads starts a read round once per second.
 
+use std::{cell::RefCell, rc::Rc};
+
 use super::*;
 use crate::wire::Body;
 
@@ -80,6 +82,51 @@ fn a_leader_that_cannot_commit_is_not_ready() {
     cluster.lose = Box::new(|_| false);
     cluster.run(3);
     assert_eq!(readiness(&cluster, leader), Ok(()));
+}
+
+#[test]
+fn late_acknowledgements_do_not_show_that_a_leader_is_current() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let delayed = Rc::new(RefCell::new(Vec::new()));
+    let held = Rc::clone(&delayed);
+    cluster.lose = Box::new(move |frame| {
+        if frame.to == leader {
+            held.borrow_mut().push((frame.from, frame.encode()));
+        }
+        frame.to == leader
+    });
+    cluster.submit(leader, plain(create("/late")));
+    cluster.settle();
+
+    // The leader's process is paused for 6 s. It then ticks, and reads what has arrived meanwhile.
+    cluster.lose = Box::new(|_| true);
+    let mut now = Now { mono: cluster.now + Duration::from_secs(6), wall_ms: 1 };
+    cluster.node(leader).tick(now).expect("drained");
+    cluster.drain(leader);
+    for (from, bytes) in delayed.take() {
+        cluster.node(leader).step(from, bytes).expect("accepted");
+        cluster.drain(leader);
+    }
+    assert!(cluster.exists(leader, "/late"));
+    now.mono += Duration::from_millis(50);
+    cluster.node(leader).tick(now).expect("drained");
+    cluster.drain(leader);
+    assert!(matches!(readiness(&cluster, leader), Err(NotReady::Unconfirmed { .. })));
+}
+
+#[test]
+fn a_leader_stays_ready_by_its_commits_if_no_round_completes() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    // Only the heartbeats of a round have a context.
+    cluster.lose =
+        Box::new(|frame| matches!(&frame.body, Body::Raft(message) if !message.context.is_empty()));
+    for n in 0..2 * LIMIT_TICKS {
+        cluster.write(leader, create(&format!("/{n}"))).expect("written");
+        cluster.run(1);
+        assert_eq!(readiness(&cluster, leader), Ok(()));
+    }
 }
 
 #[test]
