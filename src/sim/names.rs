@@ -118,11 +118,6 @@ impl Names {
         self.cannot_dial = None;
         self.stale = None;
     }
-
-    /// Returns whether a fault of names or dials affects the machine `at`.
-    pub(super) fn impair(&self, at: usize) -> bool {
-        self.cannot_dial == Some(at) || self.stale.is_some_and(|(named, _)| named == at)
-    }
 }
 
 impl Cluster {

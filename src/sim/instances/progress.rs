@@ -17,7 +17,7 @@ use crate::{
     node::Consistency,
     op::Stat,
     path::Path,
-    sim::runner::Runner as _,
+    sim::{Cluster, runner::Runner as _},
 };
 
 #[derive(Default)]
@@ -47,8 +47,19 @@ struct MachineState {
     id: Option<NodeId>,
     /// Whether it runs a member's node, and no fault affects it.
     is_healthy: bool,
-    /// A pause is a new fault even on a machine that is not healthy.
+    /// Each of these is a new fault even on a machine that is not healthy.
+    faults: MachineFaults,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct MachineFaults {
     is_paused: bool,
+    is_disk_full: bool,
+    cannot_dial: bool,
+    has_stale_name: bool,
+    drops_large_frames: bool,
+    /// One bit for each permanent machine that its frames do not reach.
+    unreached: u64,
 }
 
 enum Call {
@@ -120,18 +131,28 @@ impl World {
 
     fn state(&self, at: usize) -> MachineState {
         let machine = &self.cluster.machines[at];
+        let Cluster { network, names, now, .. } = &self.cluster;
+        let unreached =
+            (0..self.size).filter(|to| !network.passes(self.cluster.link_between(at, *to)));
+        let faults = MachineFaults {
+            is_paused: machine.paused_until > *now,
+            is_disk_full: machine.disk.is_full(),
+            cannot_dial: names.cannot_dial == Some(at),
+            has_stale_name: names.stale.is_some_and(|(named, _)| named == at),
+            drops_large_frames: network.lagging.is_some_and(|(id, _)| id == machine.id),
+            unreached: unreached.map(|to| 1 << to).sum(),
+        };
         // A node `belongs` once it is a member of a bootstrapped cluster.
-        let is_running = machine.paused_until <= self.cluster.now
-            && machine.node().is_some_and(|node| node.belongs());
-        // `names` has the faults of addresses: a machine that cannot dial, or whose name is stale.
-        let is_impaired = self.cluster.network.impairs(machine.id)
-            || self.cluster.names.impair(at)
-            || machine.disk.is_full();
+        let is_running = !faults.is_paused && machine.node().is_some_and(|node| node.belongs());
+        let is_impaired = network.impairs(machine.id)
+            || faults.cannot_dial
+            || faults.has_stale_name
+            || faults.is_disk_full;
         MachineState {
             starts: machine.lives,
             id: machine.accepted_id(),
             is_healthy: is_running && !is_impaired,
-            is_paused: machine.paused_until > self.cluster.now,
+            faults,
         }
     }
 
@@ -218,6 +239,23 @@ mod tests {
         super::{Conditions, run::Run},
         *,
     };
+
+    #[test]
+    fn a_second_fault_of_one_machine_is_a_new_disturbance() {
+        let result = Run::new(3, 3, Conditions::draw(1), 1).execute(|run| {
+            run.heal("the cluster is bootstrapped")?;
+            let nodes = run.world.cluster.nodes();
+            // All three machines have a fault from the second cut on.
+            for (from, to) in [(0, 1), (2, 1), (0, 2)] {
+                let before = run.world.progress.disturbed_at;
+                run.world.cluster.cut_one_way(nodes[from], nodes[to]);
+                run.world.run_for(Duration::from_millis(100))?;
+                assert!(run.world.progress.disturbed_at > before, "from {from} to {to}");
+            }
+            Ok(())
+        });
+        result.unwrap();
+    }
 
     #[test]
     fn a_stale_name_disturbs_until_the_caches_have_expired() {
