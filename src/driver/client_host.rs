@@ -259,6 +259,11 @@ impl ClientHost {
         self.channels.is_uploading()
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn link(&self) -> &crate::remote::Link {
+        &self.link_loop.link
+    }
+
     /// Reads the clocks, for [`turn`](Self::turn).
     pub fn now(&self) -> Now {
         match self.turn_clock {

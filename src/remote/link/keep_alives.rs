@@ -360,7 +360,7 @@ impl Link {
 
     /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`. It
     /// owes confirmations only to sessions that are attached and are not being closed.
-    pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
+    pub(crate) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
         let sessions = self.sessions.values().filter(|state| state.expects_renewals());
         let mut leases = sessions.flat_map(|state| state.leases.values());
         leases.any(|kept| kept.is_overdue(self.now, slack, &self.liveness))

@@ -90,6 +90,15 @@ impl Outside {
         }
     }
 
+    /// Returns whether a keep-alive has waited so long that the client may leave its member.
+    pub(super) fn has_overdue_keep_alive(&self) -> bool {
+        let link = match self {
+            Self::Remote(remote) => remote.link(),
+            Self::Worker(worker) => worker.link(),
+        };
+        link.has_overdue_keep_alive(Duration::ZERO)
+    }
+
     /// Returns whether the client knows only the address of a load balancer.
     pub(super) fn is_balanced(&self) -> bool {
         matches!(self, Self::Remote(remote) if remote.is_balanced())

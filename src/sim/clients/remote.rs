@@ -193,6 +193,10 @@ impl RemoteClient {
     }
 
     /// Returns the time of the client's next action.
+    pub(super) fn link(&self) -> &crate::remote::Link {
+        &self.host.link
+    }
+
     pub(super) fn next_at(&self) -> Duration {
         let dials = self.dials.values().map(|dial| dial.due.min(dial.times_out_at));
         let connections = self.connections.iter().flat_map(|(&id, connection)| {

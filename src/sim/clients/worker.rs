@@ -12,6 +12,7 @@ use crate::{
     client::Client,
     driver::ClientHost,
     id::NodeId,
+    remote::Link,
     sim::{
         Cluster, Rng,
         machine::Machine,
@@ -70,6 +71,10 @@ impl Worker {
 
     pub(super) fn is_uploading(&self) -> bool {
         self.host.is_uploading()
+    }
+
+    pub(super) fn link(&self) -> &Link {
+        self.host.link()
     }
 
     pub(super) fn next_at(&self) -> Duration {

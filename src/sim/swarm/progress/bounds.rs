@@ -42,6 +42,10 @@
 //!
 //! Any other fault of a minority excuses no other client.
 //!
+//! A remote client may leave a healthy member when slow commits have used up two thirds of a lease
+//! (docs/design/remote.md, "Choosing a member"). The times of its pending call and keep-alives then
+//! start again, but no failed call and no lost lease is excused.
+//!
 //! # TTLs
 //!
 //! One failure of a leader or of a remote client's member does not excuse the loss of a session,

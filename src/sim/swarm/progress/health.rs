@@ -64,6 +64,10 @@ pub(super) struct Timeline {
     server: Option<(NodeId, Option<Failure>)>,
     /// The number of its remote client's connections that the simulator has broken.
     breaks: u64,
+    /// The member that owed its remote client an overdue keep-alive at the last update.
+    late_server: Option<NodeId>,
+    /// The time at which that client last left such a member, and had to repeat its requests.
+    pub(super) gave_up_at: Duration,
 }
 
 impl Health {
@@ -199,6 +203,7 @@ impl Health {
         if client.is_uploading() {
             self.timelines[at].interrupt(now);
         }
+        self.timelines[at].follow_renewals(now, client.server(), client.has_overdue_keep_alive());
         let breaks = std::mem::replace(&mut self.timelines[at].breaks, client.breaks());
         // The simulator also breaks connections at random, without any fault of a machine.
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);
@@ -265,7 +270,7 @@ fn is_heard(cluster: &Cluster, machine: &Machine) -> bool {
 
 impl Timeline {
     /// A machine whose process has not started yet.
-    const NEW: Self = Self {
+    pub(super) const NEW: Self = Self {
         condition: Condition::Failed(Failure::Closed),
         resets: 0,
         ready_since: None,
@@ -277,6 +282,8 @@ impl Timeline {
         one_failure_from: Duration::ZERO,
         server: None,
         breaks: 0,
+        late_server: None,
+        gave_up_at: Duration::ZERO,
     };
 
     /// Returns the time from which a local call that starts at `since` must make progress. A member
@@ -285,6 +292,14 @@ impl Timeline {
     pub(super) fn serves_from(&self, since: Duration) -> Duration {
         let is_claimed = self.ready_since.is_some_and(|ready| ready <= since);
         if is_claimed { self.disturbed_until } else { self.calm_from }
+    }
+
+    /// Records the member that the remote client uses, and whether it owes an overdue keep-alive.
+    pub(super) fn follow_renewals(&mut self, now: Duration, server: Option<NodeId>, is_late: bool) {
+        if self.late_server.is_some() && self.late_server != server {
+            self.gave_up_at = now;
+        }
+        self.late_server = if is_late { server } else { None };
     }
 
     /// Records the machine's own condition. Returns its failure, if that has just begun.

@@ -164,7 +164,7 @@ impl Progress {
             Call::Write | Call::Read => self.bounds.call(),
             Call::Lock => self.bounds.lock(),
         };
-        if journal.now > since.max(owed_from(since)) + limit {
+        if journal.now > since.max(owed_from(since)).max(timeline.gave_up_at) + limit {
             return Err(format!("{call} of {since:.3?} takes longer than {limit:.3?}"));
         }
         Ok(())
@@ -188,7 +188,8 @@ impl Progress {
         }
         let limit = self.bounds.renewal();
         for hold in holds {
-            let since = due(&hold).max(hold.renewed).max(timeline.calm_from);
+            let since =
+                due(&hold).max(hold.renewed).max(timeline.calm_from).max(timeline.gave_up_at);
             if now > since + limit {
                 return Err(format!("{hold} is not renewed within {limit:.3?} of {since:.3?}"));
             }

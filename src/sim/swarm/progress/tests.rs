@@ -44,6 +44,24 @@ fn keep_alives_that_take_longer_than_their_bound_are_reported() {
 }
 
 #[test]
+fn a_move_after_an_overdue_keep_alive_restarts_the_time_of_a_renewal_but_excuses_no_loss() {
+    let progress = Progress::new(Bounds::new(&World::IDEAL, true));
+    // The keep-alive is due at 10.5 s.
+    let (ttl, renewed) = (30 * SECOND, Duration::ZERO);
+    let hold = Hold { holding: probe::Holding::Lease, ttl, renewed, until: ttl };
+    let check = |is_late, now| {
+        let mut timeline = Timeline::NEW;
+        timeline.follow_renewals(now - SECOND, NodeId::new(1), is_late);
+        timeline.follow_renewals(now, None, false);
+        let mut journal = Journal { now, holds: [Some(hold), None, None], ..Journal::default() };
+        progress.check_holds(&mut journal, &timeline)
+    };
+    assert_eq!(check(true, 20 * SECOND), Ok(()));
+    assert!(check(false, 20 * SECOND).unwrap_err().contains("is not renewed"));
+    assert!(check(true, 31 * SECOND).unwrap_err().contains("is lost"));
+}
+
+#[test]
 fn a_worker_is_excused_only_while_it_sends_a_large_value_in_small_messages() {
     let world = World::apart(Duration::from_millis(300));
     let builder = world.configure(Cluster::builder()).clients(ClientKind::Worker);
