@@ -6,13 +6,14 @@ mod proxy;
 use std::{
     env,
     io::{self, ErrorKind},
-    sync::Once,
+    sync::{Arc, Once},
     time::Duration,
 };
 
 use object_store::{
-    ObjectStoreExt as _, RetryConfig,
+    ObjectStore, ObjectStoreExt as _, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, S3ConditionalPut},
+    limit::LimitStore,
 };
 use quorate::{Member, member::Anchor};
 use quorate_anchors::{BucketObject, check};
@@ -24,7 +25,10 @@ use self::proxy::{CALL_TIMEOUT, Proxy, SLOW, read_until};
 #[tokio::test]
 async fn it_conforms_with_any_name() {
     let path = "a folder/it's 100% ?odd#&+";
-    let open = async || BucketObject::new(store(port()), path);
+    // SeaweedFS admits one racing write at a time, and the others back off together. The last of
+    // eight could wait for over 30 s, so only two race at once.
+    let limited: Arc<dyn ObjectStore> = Arc::new(LimitStore::new(store(port()), 2));
+    let open = async || BucketObject::new(Arc::clone(&limited), path);
     let delete = async || store(port()).delete(&path.into()).await.map_err(io::Error::other);
     check(open, delete).await.unwrap();
 }
