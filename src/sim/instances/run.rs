@@ -166,12 +166,9 @@ impl Run {
             0 | 1 if may_lose_disk => self.wipe(at),
             2 if may_lose_disk => {
                 self.crash(at);
-                // One bit of its data flips. `has_lost_data` lets the simulator's checks accept
-                // that the member goes back to an earlier term or index.
                 self.world.cluster.machines[at].disk.rot(FilePath::new(DIR), &mut self.rng);
-                self.world.cluster.machines[at].has_lost_data = true;
-                self.report.damaged += 1;
-                // The damage shows only when the process starts.
+                self.note_flipped_bit(at);
+                // Most damage shows when the process starts.
                 self.world.cluster.machines[at].start_at(self.world.cluster.now);
                 self.world.run_for(Duration::from_secs(1))?;
             }
@@ -208,6 +205,18 @@ impl Run {
 
     pub(super) fn any_founder(&mut self) -> usize {
         self.rng.below(self.world.founders() as u64) as usize
+    }
+
+    /// Lets the checks accept what a flipped bit on the disk of machine `at` can cause.
+    fn note_flipped_bit(&mut self, at: usize) {
+        let cluster = &mut self.world.cluster;
+        // The member may go back to an earlier term or index.
+        cluster.machines[at].has_lost_data = true;
+        // A bit in a spare segment shows only at a start after that file has come into use. It then
+        // looks like a damaged last write, and the cluster may need this member's vote.
+        cluster.machines[at].is_torn = true;
+        cluster.intervenes_at.get_or_insert(cluster.now);
+        self.report.damaged += 1;
     }
 
     /// Kills the process, which restarts after 2 s on average.
@@ -292,5 +301,31 @@ impl Run {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{sim::DeedKind, wal::Fs as _};
+
+    #[test]
+    fn an_operator_restarts_a_needed_voter_with_a_flipped_bit_behind_its_log() {
+        let result = Run::new(1, 1, Conditions::draw(1), 1).execute(|run| {
+            run.heal("the cluster is bootstrapped")?;
+            run.crash(0);
+            let disk = &run.world.cluster.machines[0].disk;
+            let names = disk.list(FilePath::new(DIR)).unwrap();
+            let active = names.iter().filter(|name| name.starts_with("wal-")).max().unwrap();
+            let file = disk.open(&FilePath::new(DIR).join(active)).unwrap();
+            file.write_at(&[1], file.len().unwrap() - 1).unwrap();
+            run.note_flipped_bit(0);
+
+            run.heal("it votes again")?;
+            let mut deeds = run.world.cluster.by_hand().iter();
+            assert!(deeds.any(|deed| deed.kind == DeedKind::AcceptCutTail));
+            Ok(())
+        });
+        result.unwrap();
     }
 }
