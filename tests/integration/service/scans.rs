@@ -36,10 +36,15 @@ fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>,
 }
 
 /// Returns a cluster whose history has only the last four changes.
+///
+/// It has one member. The simulator breaks the connections of remote clients at random, and another
+/// member could not rebuild the snapshot of a scan from that history.
 fn with_short_history(access: Access) -> Sim {
     let mut limits = Limits::default();
     limits.history_count_max = 4;
-    Sim::with_limits(access, limits)
+    Sim::built(access, |builder| {
+        builder.nodes(1).config(move |config| config.limits(limits.clone()))
+    })
 }
 
 #[test]
