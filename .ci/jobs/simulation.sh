@@ -27,6 +27,8 @@ swarm() {
     "$program" --from 4272143994295 --seeds 1 --keep-going 1
     # In this seed, a vote moves back to its founder when a stale name leaves the last DNS cache.
     "$program" --instances 41000063
+    # In this seed, the leader's corrupt state is replaced just before the final check of expiries.
+    "$program" --from 3185640880198 --seeds 1 --keep-going 1
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
     "$program" --anchored --seeds 400

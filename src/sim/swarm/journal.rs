@@ -183,10 +183,15 @@ impl Journal {
         self.bounds.steady_ttl()
     }
 
-    /// Returns the time within which an orphan expires: its TTL, two renewal intervals of 500 ms,
-    /// three ticks of 50 ms, and margins for clock drift and for establishing a leader.
+    /// Returns the time within which an orphan expires.
     pub(super) fn orphans_max(&self) -> Duration {
-        self.ttl() + self.bounds.sum(2 * 500 + 3 * 50 + 100 + 1_000, 6, 8)
+        self.ttl() + self.late_expiry_max()
+    }
+
+    /// Returns how late an expiry may be after a change of leader: two renewal intervals of 500 ms,
+    /// three ticks of 50 ms, and margins for clock drift and for establishing a leader.
+    pub(super) fn late_expiry_max(&self) -> Duration {
+        self.bounds.sum(2 * 500 + 3 * 50 + 100 + 1_000, 6, 8)
     }
 
     /// Stops the workers from making new requests.

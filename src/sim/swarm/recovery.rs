@@ -99,6 +99,12 @@ impl Recovery<'_> {
         let orphans_max = self.journal.borrow().orphans_max();
         cluster.run_for(orphans_max)?;
         self.agree(cluster)?;
+        // The state of the leader may just have been replaced. It then postpones expiries like any
+        // new leader, and the final checks allow only for the delays of a steady one.
+        if cluster.has_rotted() {
+            let late_expiry_max = self.journal.borrow().late_expiry_max();
+            cluster.run_for(late_expiry_max)?;
+        }
         self.settle(cluster)?;
         // The restore would reject a backup of a corrupted state, so that is not tried.
         let leader = cluster.leader().filter(|_| !cluster.has_rotted());

@@ -267,6 +267,37 @@ fn corrupt_memory_is_detected_before_it_affects_clients() {
     assert!(bad, "the state is another one");
 }
 
+#[test]
+fn a_leader_whose_state_is_replaced_postpones_expiries_like_a_new_leader() {
+    let mut cluster = cluster(3, vec![event(FaultKind::MemoryRot, 0, 0, 1)]);
+    let leader = cluster.leader().expect("there was no fault yet");
+    cluster.victims = vec![leader];
+    // A session becomes due every 100 ms, until well after the states are compared.
+    let client = cluster.client(leader).expect("it runs");
+    let ttls = (20..200).map(|tenths| tenths * SECOND / 10);
+    for opening in ttls.map(|ttl| client.open_session(ttl)).collect::<Vec<_>>() {
+        answer(&mut cluster, opening).expect("all is well").leave();
+    }
+    let is_rejected = |it: &mut Cluster| it.leader().is_none().then_some(());
+    cluster.run_until(LONG, is_rejected).expect("the corruption is detected");
+
+    let mut most_overdue_within = |duration: Duration| {
+        let overdue = (0..duration.as_millis() / 10).map(|_| {
+            cluster.run_for(SECOND / 100).expect("nothing breaks");
+            let view = cluster.most_applied().and_then(|node| cluster.view(node));
+            let leases = view.expect("it runs").leases(None).expect("the application sees all");
+            leases.iter().filter(|lease| lease.remaining.is_zero()).count()
+        });
+        overdue.max().expect("there are samples")
+    };
+    // The sessions of one renewal interval are left for the next.
+    assert!(most_overdue_within(3 * SECOND / 2) >= 5);
+    // From then on, only a session within the margin of one tick is left.
+    assert!(most_overdue_within(2 * SECOND) <= 1);
+    let leases = cluster.view(leader).expect("it runs").leases(None).expect("it sees all");
+    assert!(!leases.is_empty(), "sessions must still become due");
+}
+
 /// One of three members has corrupt memory, and one of the two correct ones dies. The remaining two
 /// disagree, and neither state has a majority, so they must report that an operator is needed.
 #[test]
