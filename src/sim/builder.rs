@@ -27,6 +27,8 @@ pub struct Builder {
     pub(super) disk_thread: bool,
     pub(super) kind: MachineKind,
     pub(super) clients: ClientKind,
+    /// Whether the connections of remote clients break at random even without `faults`.
+    pub(super) breaks_connections: bool,
     /// Whether the work of a turn takes virtual time, according to the counts of `cost`.
     pub(super) has_costs: bool,
     /// The round trips and the bandwidth of the network.
@@ -80,6 +82,7 @@ impl Builder {
             disk_thread: true,
             kind: MachineKind::Host,
             clients: ClientKind::Local,
+            breaks_connections: false,
             has_costs: false,
             links: Links::new(),
             commit_latency: Duration::ZERO,
@@ -149,9 +152,19 @@ impl Builder {
     /// Sets whether the applications are remote clients ([`Client::connect`]) that connect to any
     /// member. Otherwise each uses the member on its own machine. Default: false.
     ///
+    /// If the cluster has any [faults](Self::faults), their connections also break at random.
+    ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub fn outside(mut self, are_outside: bool) -> Self {
         self.clients = if are_outside { ClientKind::Remote } else { ClientKind::Local };
+        self
+    }
+
+    /// Breaks the connections of remote clients at random even without faults. Only for the crate's
+    /// own tests.
+    #[doc(hidden)]
+    pub fn break_connections(mut self) -> Self {
+        self.breaks_connections = true;
         self
     }
 

@@ -145,6 +145,7 @@ impl Cluster {
             .learner_interval
             .map(|interval| Learners::new(interval, grace, Rng::stream(seed, LEARNERS)));
         let drawn = builder.faults.drawn(seed);
+        let breaks_connections = builder.breaks_connections || !builder.faults.is_empty();
         let mut cluster = Self {
             now: Duration::ZERO,
             plan: builder.plan,
@@ -159,7 +160,7 @@ impl Cluster {
             #[cfg(feature = "tcp")]
             names: Names::new(Rng::stream(seed, NAMES)),
             zookeeper: None,
-            break_ppm: BREAK_PPM,
+            break_ppm: if breaks_connections { BREAK_PPM } else { 0 },
             has_costs: builder.has_costs,
             poll_interval: POLL_INTERVAL,
             schedule: Some(Schedule::new(&drawn, seed)),
@@ -436,5 +437,5 @@ const LEARNERS: u64 = 0x55 << 32;
 const NAMES: u64 = 0x57 << 32;
 /// The default of `Cluster::poll_interval`.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The default of `Cluster::break_ppm`: about one frame in 330 breaks its connection.
+/// `Cluster::break_ppm` under faults: about one frame in 330 breaks its connection.
 const BREAK_PPM: u32 = 3_000;

@@ -234,6 +234,11 @@ impl Faults {
         Self { swarm: true, ..Self::none() }
     }
 
+    /// Returns whether no seed has any fault.
+    pub(super) fn is_empty(&self) -> bool {
+        self.means.is_empty() && !self.swarm && self.script.is_empty()
+    }
+
     /// Injects `script` regardless of the seed. Times count from the end of the grace period,
     /// the initial time without faults.
     #[cfg(any(test, fuzzing))]

@@ -107,6 +107,7 @@ impl World {
     /// Configures a cluster for this world. The load must be started on the built cluster.
     pub(super) fn configure(self, builder: Builder) -> Builder {
         let builder = builder
+            .break_connections()
             .round_trips(move |one, other| self.round_trip(one, other))
             // For the builder, 0 is unlimited.
             .bandwidth(self.bandwidth.unwrap_or(0))

@@ -43,9 +43,6 @@ pub(super) fn check(
         .round_trips(move |_, _| round_trip)
         .config(move |config| config.limits(limits.clone()));
     let mut cluster = builder.build().expect("these limits are valid");
-    // The simulator must not break connections at random, because each new one would bring another
-    // refusal.
-    cluster.break_ppm = 0;
     cluster.run_until(RECOVERY_MAX, |cluster| cluster.leader())?;
     let shared = Rc::new(Shared::default());
     let own = cluster.add_client_machine();

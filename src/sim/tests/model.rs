@@ -77,6 +77,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         let mut cluster = Cluster::builder()
             .plan(plan)
             .outside(options.is_remote)
+            .break_connections()
             .config(move |config| configure(config).release(options.release()))
             .application(move |node| applications.application(node))
             .invariants(move |cluster| {

@@ -15,12 +15,36 @@ use crate::{
     client::{Error, LeaseState},
     node::{Consistency, SubmitError},
     op::CreateMode,
-    sim::{Cluster, Program, sleep},
+    path::Path,
+    sim::{Builder, Cluster, FaultKind, Faults, Program, sleep},
 };
 
 /// The round trip of every link.
 const FAR: Duration = Duration::from_millis(300);
 const TTL: Duration = Duration::from_secs(10);
+
+#[test]
+fn connections_break_only_in_a_cluster_with_faults() {
+    let breaks = |builder: Builder| {
+        let builder = builder.nodes(1).outside(true).application(|_| {
+            Program::new(async |client| {
+                loop {
+                    let _ = client.exists(&Path::root(), Consistency::Local).await;
+                }
+            })
+        });
+        let mut cluster = builder.build().expect("possible");
+        cluster.run_for(Duration::from_secs(2)).expect("nothing is violated");
+        let process = cluster.machines[0].process().expect("it runs");
+        process.outside.as_ref().expect("it has a remote client").breaks()
+    };
+    assert_eq!(breaks(Cluster::builder()), 0);
+    assert!(breaks(Cluster::builder().break_connections()) > 0);
+    let rare = Faults::none().every(FaultKind::Delay, Duration::from_secs(3_600));
+    for faults in [rare, Faults::swarm()] {
+        assert!(breaks(Cluster::builder().grace(Duration::from_secs(2)).faults(faults)) > 0);
+    }
+}
 
 /// Every round trip and every commit takes 300 ms. Some clients are busy, and the others idle.
 #[test]
@@ -31,7 +55,7 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
         let leases = Rc::new(RefCell::new(Vec::new()));
         let granted = Rc::clone(&leases);
         let builder = Cluster::builder().seed(seed).round_trips(|_, _| FAR).commit_latency(FAR);
-        let builder = builder.outside(true).application(move |node| {
+        let builder = builder.outside(true).break_connections().application(move |node| {
             let granted = Rc::clone(&granted);
             Program::new(move |client| async move {
                 let session = loop {

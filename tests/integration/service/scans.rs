@@ -37,7 +37,7 @@ fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>,
 
 /// Returns a cluster whose history has only the last four changes.
 ///
-/// It has one member. The simulator breaks the connections of remote clients at random, and another
+/// It has one member. The fixture breaks the connections of remote clients at random, and another
 /// member could not rebuild the snapshot of a scan from that history.
 fn with_short_history(access: Access) -> Sim {
     let mut limits = Limits::default();

@@ -372,8 +372,6 @@ impl Scenario {
             .round_trips(move |_, _| self.round_trip)
             .application(move |machine| self.programs(machine, &shared, &sockets));
         let mut cluster = builder.build().expect("the defaults are valid");
-        // No connection breaks by chance, so that only the offender can delay a bystander.
-        cluster.break_ppm = 0;
         cluster.client_machines = self.clients;
         cluster.zookeeper = Some(streams);
         cluster

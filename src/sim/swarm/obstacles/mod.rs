@@ -147,6 +147,7 @@ impl Scenario {
             .nodes(self.nodes)
             .machines(self.machines)
             .clients(self.clients)
+            .break_connections()
             .round_trips(move |one, other| self.round_trip(one, other))
             .config(move |config| {
                 let config = config.logger(logger.clone());

@@ -135,6 +135,7 @@ impl Run {
             .plan(&Plan::new(seed))
             .machines(MachineKind::Member)
             .outside(scenario.is_remote)
+            .break_connections()
             // A crash then often falls between two steps of a leader.
             .commit_latency(rng.between(Duration::ZERO, SECOND / 30))
             .application(move |node| {

@@ -98,7 +98,7 @@ impl Fleet {
             let started = Rc::clone(&started);
             Program::new(async move |client| drop(started.borrow_mut().insert(node, client)))
         };
-        let mut cluster = builder.application(application).build().unwrap();
+        let mut cluster = builder.break_connections().application(application).build().unwrap();
         let leader = cluster.run_until(60 * SECOND, |cluster| cluster.leader()).unwrap();
         cluster.run_for(2 * SECOND).unwrap();
         let mut nodes = cluster.nodes();
