@@ -156,7 +156,8 @@ type Writes = Vec<(Result<(), Error>, Duration)>;
 fn writes_around_an_outage(limit: u32, burst: u32, per_second: u32) -> Vec<Writes> {
     let results = Rc::new(RefCell::new(Vec::new()));
     let recorded = Rc::clone(&results);
-    let builder = Cluster::builder().outside(true).round_trips(|_, _| FAR);
+    // Without broken connections, no client would change its member.
+    let builder = Cluster::builder().outside(true).break_connections().round_trips(|_, _| FAR);
     let builder = builder.config(move |config| config.session_rate(limit, burst));
     let builder = builder.application(move |_| {
         let recorded = Rc::clone(&recorded);
