@@ -392,7 +392,8 @@ fn state_from_proto(proto: &proto::MemberState) -> Option<MemberState> {
         lineage: lineage_from_bytes(&proto.lineage)?,
         has_leader: proto.led,
         version: proto.version,
-        addresses: addresses.lines().map(str::to_owned).collect(),
+        // Blank lines at the end are no addresses. Others stay, because `voters` counts them.
+        addresses: addresses.trim_end().lines().map(|line| line.trim_end().to_owned()).collect(),
         voters: usize::try_from(proto.voters).ok()?,
         // The field is empty if the member does not report its cluster.
         cluster: proto.cluster[..].try_into().ok().map(ClusterId::from_bytes),
