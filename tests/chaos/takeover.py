@@ -33,6 +33,8 @@ from typing import Any, NamedTuple
 
 HOST = "127.0.0.1"
 LIMIT_SECONDS = 30
+TIMED_OUT = f"over {LIMIT_SECONDS} s"
+AXIS_START = 0.0005
 FAULTS = {"SIGKILL": signal.SIGKILL, "SIGSTOP": signal.SIGSTOP}
 KAZOO = """
 import logging, sys, time
@@ -206,7 +208,7 @@ def takeover(setting: Setting, fault: int, lock: int) -> Result:
         began = now()
         holder.process.send_signal(fault)
         held = waiter.held_at(LIMIT_SECONDS)
-        return f"over {LIMIT_SECONDS} s" if held is None else held - began
+        return TIMED_OUT if held is None else held - began
 
 
 def times(results: list[Result]) -> list[float]:
@@ -221,6 +223,15 @@ def summary(results: list[Result]) -> str:
     return ", ".join(parts)
 
 
+def bar(results: list[Result]) -> tuple[float, str]:
+    if found := times(results):
+        return statistics.median(found), f"{statistics.median(found):.3g}"
+    if TIMED_OUT in results:
+        return LIMIT_SECONDS, "never"
+    # No holder lasted until its fault, which says nothing about the time of a takeover.
+    return AXIS_START, "no run"
+
+
 def draw(rows: dict[tuple[str, str], list[list[Result]]], output: Path) -> None:
     import matplotlib
     from matplotlib.figure import Figure
@@ -232,11 +243,9 @@ def draw(rows: dict[tuple[str, str], list[list[Result]]], output: Path) -> None:
     colors = ["#1f77b4" if system == "quorate" else "#999999" for system, _ in rows]
     panels = figure.subplots(ncols=len(FAULTS), sharey=True)
     for column, (axes, fault) in enumerate(zip(panels, FAULTS, strict=True)):
-        found = [times(cells[column]) for cells in rows.values()]
-        medians = [statistics.median(cell) if cell else LIMIT_SECONDS for cell in found]
-        labels = [f"{statistics.median(cell):.3g}" if cell else "never" for cell in found]
-        axes.bar_label(axes.barh(names, medians, color=colors), labels, padding=3)
-        axes.set(title=fault, xlabel="takeover in seconds", xscale="log", xlim=(0.0005, 500))
+        lengths, labels = zip(*(bar(cells[column]) for cells in rows.values()), strict=True)
+        axes.bar_label(axes.barh(names, lengths, color=colors), labels, padding=3)
+        axes.set(title=fault, xlabel="takeover in seconds", xscale="log", xlim=(AXIS_START, 500))
         axes.yaxis.set_inverted(True)
         axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(output, metadata={"Date": None})
