@@ -360,7 +360,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        op::{Acl, Grant, Principal, Rights},
+        op::{Acl, Grant, Principal, Quota, Rights},
         service::{Service, tests::sole_member},
     };
 
@@ -416,6 +416,45 @@ mod tests {
         }
     }
 
+    fn with_companion(path: &Path) -> (Definition, Path) {
+        let companion = path.join("paused").unwrap();
+        let definition = Definition {
+            path: path.clone(),
+            marker: "quorate:test",
+            size: None,
+            is_container: false,
+            is_shared: false,
+            parts: vec![(path.join("part").unwrap(), Bytes::new())],
+            companions: vec![(companion.clone(), Bytes::new())],
+        };
+        (definition, companion)
+    }
+
+    #[test]
+    fn a_refused_companion_leaves_no_marker_and_a_later_call_creates_both() {
+        let mut testbed = sole_member();
+        let service = Service::new(testbed.client(1));
+        let [root, path] = ["/jobs", "/jobs/report"].map(|text| Path::new(text).unwrap());
+        let (definition, companion) = with_companion(&path);
+        let limit_znodes = |nodes_hard| {
+            let quota = Some(Quota { nodes_hard: Some(nodes_hard), ..Quota::default() });
+            service.txn(Txn::all([Op::SetQuota { path: root.clone(), quota }]))
+        };
+        testbed.wait(service.put("/jobs", "")).unwrap();
+
+        // The root, the marker and the part fit, and the companion does not.
+        testbed.wait(limit_znodes(3)).unwrap();
+        let error = testbed.wait(definition.ensure(&service.inner)).unwrap_err();
+        assert!(matches!(error.op_cause(), Some(OpError::Quota { .. })), "{error}");
+        let marker = testbed.wait(service.client().exists(&path, Consistency::Linearizable));
+        assert_eq!(marker, Ok(None));
+
+        testbed.wait(limit_znodes(4)).unwrap();
+        assert_eq!(testbed.wait(definition.ensure(&service.inner)), Ok(definition.data()));
+        let found = testbed.wait(service.client().exists(&companion, Consistency::Linearizable));
+        assert!(found.unwrap().is_some());
+    }
+
     #[test]
     fn a_marker_never_exists_without_its_companions() {
         let mut testbed = sole_member();
@@ -423,16 +462,7 @@ mod tests {
         testbed.wait(service.put("/parent/child", "")).unwrap();
         for path in ["/absent/with/its/parents", "/parent"] {
             let path = Path::new(path).unwrap();
-            let companion = path.join("paused").unwrap();
-            let definition = Definition {
-                path: path.clone(),
-                marker: "quorate:test",
-                size: None,
-                is_container: false,
-                is_shared: false,
-                parts: vec![(path.join("part").unwrap(), Bytes::new())],
-                companions: vec![(companion.clone(), Bytes::new())],
-            };
+            let (definition, companion) = with_companion(&path);
             // Two callers race, and the loser finds the znodes of the winner.
             let callers = [(); 2].map(|()| definition.ensure(&service.inner));
             for caller in callers {
