@@ -191,10 +191,12 @@ impl RestoredLog {
         }
         let snapshot = EntryPosition { index: self.snapshot.index, term: self.snapshot.term };
         let members = self.members()?;
+        // This includes the entries that `tail` drops because the snapshot has replaced them.
+        let term_seen = self.entries.last().map_or(0, |entry| entry.term).max(snapshot.term);
         let (base, entries) = tail(snapshot, self.entries)?;
-        let last = entries.last().map_or(base, position);
+        let last_index = entries.last().map_or(base.index, |entry| entry.index);
 
-        let mut hard_state = repair_hard_state(self.hard_state, snapshot, last)?;
+        let mut hard_state = repair_hard_state(self.hard_state, snapshot, last_index, term_seen)?;
         hard_state.commit = hard_state.commit.max(last_but_one_membership_index(&entries));
         let initial_hard_state = convert::hard_state_to_raft(hard_state);
 
@@ -295,22 +297,23 @@ fn last_but_one_membership_index(entries: &[LogEntry]) -> u64 {
     changes.nth(1).map_or(0, |entry| entry.index)
 }
 
-/// Raises the commit index to the snapshot's index, and the term to that of the last entry.
+/// Raises the commit index to the snapshot's index, and the term to `term_seen`.
 ///
 /// Applied entries are committed, and holding an entry implies having seen its term. The hard state
 /// can lag because a crash can interrupt a write between its entries and its hard state.
 fn repair_hard_state(
     mut hard_state: HardState,
     snapshot: EntryPosition,
-    last: EntryPosition,
+    last_index: u64,
+    term_seen: u64,
 ) -> Result<HardState, OpenError> {
     hard_state.commit = hard_state.commit.max(snapshot.index);
-    if hard_state.commit > last.index {
+    if hard_state.commit > last_index {
         let commit = hard_state.commit;
-        return Err(OpenError::CommitLost { commit, last_index: last.index });
+        return Err(OpenError::CommitLost { commit, last_index });
     }
-    if hard_state.term < last.term {
-        hard_state.term = last.term;
+    if hard_state.term < term_seen {
+        hard_state.term = term_seen;
         // The stored vote belongs to the older term.
         hard_state.vote = 0;
     }

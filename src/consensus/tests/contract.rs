@@ -95,6 +95,11 @@ fn the_hard_state_is_raised_to_what_the_log_shows() {
     assert_eq!((node.term(), node.vote()), (3, 0));
     let node = Consensus::open(options(1), restored(HardState::new(3, 2, 5))).unwrap();
     assert_eq!((node.commit(), node.term(), node.vote()), (5, 3, 2));
+
+    // An entry shows its term even if the snapshot has replaced it.
+    let replaced = RestoredLog { entries: entries(2, 3, 3), ..restored(HardState::new(2, 3, 1)) };
+    let node = Consensus::open(options(1), replaced).unwrap();
+    assert_eq!((node.last_index(), node.term(), node.vote()), (4, 3, 0));
 }
 
 /// Hazard C1.
