@@ -231,6 +231,15 @@ fn a_member_without_a_leader_provides_an_image_only_if_that_is_allowed() {
 }
 
 #[test]
+fn a_chunk_with_the_number_of_a_write_does_not_count_as_sending_it_again() {
+    let mut link = fixtures::connected_link();
+    let number = fixtures::write(&mut link, 1);
+    tell(&mut link, number, ServerPayload::Chunk { data: Default::default(), last: false });
+    let sent = fixtures::payloads(&mut link);
+    assert!(matches!(sent[..], [ClientPayload::Request(_), ClientPayload::More]), "{sent:?}");
+}
+
+#[test]
 fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
     let mut link = link();
     link.admin_request(AdminRequest::TransferLeader(crate::NodeId::new(2).expect("not 0")));

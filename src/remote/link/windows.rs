@@ -261,7 +261,9 @@ impl Link {
         if let ClientPayload::Request(Request::OpenSession { secret, .. }) = message.what {
             self.begin_opening(number, secret);
         }
-        if let Some(pending) = self.pending.get_mut(&number) {
+        // Other messages may repeat a number that the member has chosen, such as that of a chunk.
+        let is_request = matches!(message.what, ClientPayload::Request(_) | ClientPayload::Read(_));
+        if let Some(pending) = self.pending.get_mut(&number).filter(|_| is_request) {
             debug_assert!(!pending.was_sent || pending.is_repeatable(), "{pending:?} is resent");
             pending.was_sent = true;
         }
