@@ -128,17 +128,21 @@ fn busy() -> crate::remote::Link {
         ..MemberState::default()
     };
     let attachment = Attachment { session, epoch, ttl, until, last_seq: 0, lineage };
-    let mut frame = BytesMut::new();
     // A response repeats the number of its request. The state answers none, and the opening of the
     // session was request 1.
-    ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
-    ServerMessage { number: 1, what: ServerPayload::Attached(attachment) }.put(&mut frame);
-    let _ = link.receive(frame.freeze());
+    let messages = [(0, ServerPayload::State(state)), (1, ServerPayload::Attached(attachment))];
+    for (number, what) in messages {
+        let mut frame = BytesMut::new();
+        ServerMessage { number, what }.put(&mut frame);
+        assert_eq!(link.receive(frame.freeze()), Ok(()));
+        // The link ignores an attachment unless it has sent the request for it.
+        while link.send(usize::MAX).is_some() {}
+    }
     // Each round leaves a write, a read, a watch with a credit of 4 and a keep-alive unanswered.
     for seq in 1..=4 {
         let seq = Seq { session, epoch, seq, acked: 0 };
         let txn = Op::Get { path: Path::root() }.into();
-        let _ = link.submit(Request::SessionTxn { seq, txn });
+        assert!(link.submit(Request::SessionTxn { seq, txn }).is_ok(), "the session is attached");
         let op = ReadOp::Exists(Path::root());
         let caller = Caller::Session(session);
         let _ = link.read(Read { caller, op, consistency: Consistency::Local });
@@ -146,5 +150,6 @@ fn busy() -> crate::remote::Link {
         let _ = link.submit(Request::KeepAlive { session, epoch, acked: 0 });
     }
     let _ = link.submit(Request::CloseSession { seq: Seq { session, epoch, seq: 5, acked: 0 } });
+    while link.send(usize::MAX).is_some() {}
     link
 }
