@@ -19,6 +19,11 @@ fn has_entries(frame: &Frame) -> bool {
     matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
 }
 
+/// Only the heartbeats of a round have a context.
+fn is_of_round(frame: &Frame) -> bool {
+    matches!(&frame.body, Body::Raft(message) if !message.context.is_empty())
+}
+
 #[test]
 fn idle_members_stay_ready_with_one_round_of_the_leader_per_second() {
     let mut cluster = Cluster::elected(5);
@@ -119,14 +124,40 @@ fn late_acknowledgements_do_not_show_that_a_leader_is_current() {
 fn a_leader_stays_ready_by_its_commits_if_no_round_completes() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
-    // Only the heartbeats of a round have a context.
-    cluster.lose =
-        Box::new(|frame| matches!(&frame.body, Body::Raft(message) if !message.context.is_empty()));
+    cluster.lose = Box::new(is_of_round);
     for n in 0..2 * LIMIT_TICKS {
         cluster.write(leader, create(&format!("/{n}"))).expect("written");
         cluster.run(1);
         assert_eq!(readiness(&cluster, leader), Ok(()));
     }
+}
+
+#[test]
+fn a_commit_that_takes_several_ticks_keeps_the_leader_ready() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    for n in 0..LIMIT_TICKS / 2 {
+        cluster.lose = Box::new(|frame| is_of_round(frame) || has_entries(frame));
+        cluster.submit(leader, plain(create(&format!("/{n}"))));
+        cluster.run(2);
+        cluster.lose = Box::new(is_of_round);
+        cluster.run(3);
+        assert_eq!(readiness(&cluster, leader), Ok(()));
+    }
+}
+
+#[test]
+fn commits_do_not_show_that_a_follower_is_current() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    // The appends may have been on their way for any time, so only a round is evidence.
+    cluster.lose = Box::new(is_of_round);
+    for n in 0..LIMIT_TICKS {
+        cluster.write(leader, create(&format!("/{n}"))).expect("written");
+        cluster.run(1);
+    }
+    assert!(matches!(readiness(&cluster, at), Err(NotReady::Unconfirmed { .. })));
 }
 
 #[test]
