@@ -262,8 +262,10 @@ impl Link {
             self.begin_opening(number, secret);
         }
         // Other messages may repeat a number that the member has chosen, such as that of a chunk.
-        let is_request = matches!(message.what, ClientPayload::Request(_) | ClientPayload::Read(_));
-        if let Some(pending) = self.pending.get_mut(&number).filter(|_| is_request) {
+        if !matches!(message.what, ClientPayload::Request(_) | ClientPayload::Read(_)) {
+            return;
+        }
+        if let Some(pending) = self.pending.get_mut(&number) {
             debug_assert!(!pending.was_sent || pending.is_repeatable(), "{pending:?} is resent");
             pending.was_sent = true;
         }
