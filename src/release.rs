@@ -51,6 +51,10 @@ impl Release {
     /// deletes its inherited position.
     pub(crate) const V0_9: Self = Self { major: 0, minor: 9 };
 
+    /// The oldest release that can be a peer or a client, and the oldest rules under which a member
+    /// serves.
+    pub(crate) const FLOOR: Self = Self::V0_9;
+
     /// The last release that changed the replicated state. Later ones have the same rules.
     pub(crate) const NEWEST_RULES: Self = Self::V0_9;
 
