@@ -22,181 +22,78 @@ use quorate::{Identities, Limits, Member, Release, member::Anchor};
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
-use super::releases::{V0_6, V0_7, V0_8, copy, stores};
+use super::releases::{copy, stores};
 
-#[test]
-fn a_blank_record_of_0_6_gets_a_first_cluster() {
-    let instance = Instance::resume(V0_6, "blank");
+for_releases!(V0_6.., a_blank_record_gets_a_first_cluster);
+
+fn a_blank_record_gets_a_first_cluster(release: Release) {
+    let instance = Instance::resume(release, "blank");
     instance.check_successor();
     instance.check_empty();
 }
 
-#[test]
-fn a_founding_that_0_6_began_is_completed() {
-    let instance = Instance::resume(V0_6, "founding");
+for_releases!(V0_6.., a_founding_is_completed);
+
+fn a_founding_is_completed(release: Release) {
+    let instance = Instance::resume(release, "founding");
     instance.check_same_cluster();
     instance.check_empty();
 }
 
-#[test]
-fn an_anchored_member_of_0_6_keeps_its_cluster_and_data() {
-    let instance = Instance::resume(V0_6, "running");
+for_releases!(V0_6.., a_member_keeps_its_cluster_and_data);
+
+fn a_member_keeps_its_cluster_and_data(release: Release) {
+    let instance = Instance::resume(release, "running");
     instance.check_same_cluster();
     instance.check_data();
 }
 
-#[test]
-fn a_rescue_that_0_6_began_keeps_the_data() {
-    let instance = Instance::resume(V0_6, "rescuing");
+for_releases!(V0_6.., a_rescue_that_has_begun_keeps_the_data);
+
+fn a_rescue_that_has_begun_keeps_the_data(release: Release) {
+    let instance = Instance::resume(release, "rescuing");
     instance.check_successor();
     instance.check_data();
 }
+
+for_releases!(V0_6.., a_cluster_is_founded_from_a_survivor_file);
 
 /// The file `SURVIVOR` has the state of a cluster that has ended. At this stage, the record already
 /// names the cluster that is to be founded from that state.
-#[test]
-fn a_cluster_is_founded_from_a_survivor_file_of_0_6() {
-    let instance = Instance::resume(V0_6, "survivor");
+fn a_cluster_is_founded_from_a_survivor_file(release: Release) {
+    let instance = Instance::resume(release, "survivor");
     instance.check_same_cluster();
     instance.check_data();
 }
 
-#[test]
-fn a_rescue_that_0_6_allowed_to_be_empty_needs_no_survivor() {
-    let instance = Instance::resume(V0_6, "rescuing-or-empty");
+for_releases!(V0_6.., a_rescue_that_may_be_empty_needs_no_survivor);
+
+fn a_rescue_that_may_be_empty_needs_no_survivor(release: Release) {
+    let instance = Instance::resume(release, "rescuing-or-empty");
     instance.check_successor();
     instance.check_empty();
 }
 
-#[test]
-fn a_cluster_that_0_6_closed_or_began_to_close_gets_an_empty_successor() {
+for_releases!(V0_6.., a_closed_or_closing_cluster_gets_an_empty_successor);
+
+fn a_closed_or_closing_cluster_gets_an_empty_successor(release: Release) {
     for stage in ["closing", "closed"] {
-        let instance = Instance::resume(V0_6, stage);
+        let instance = Instance::resume(release, stage);
         instance.check_successor();
         instance.check_empty();
     }
 }
 
-#[test]
-fn a_blank_record_of_0_7_gets_a_first_cluster() {
-    let instance = Instance::resume(V0_7, "blank");
-    instance.check_successor();
-    instance.check_empty();
+for_releases!(V0_7.., two_voters_keep_their_votes_and_data);
+
+fn two_voters_keep_their_votes_and_data(release: Release) {
+    check_two_voters(&Stage::load(release, "anchored/two-voters"));
 }
 
-#[test]
-fn a_founding_that_0_7_began_is_completed() {
-    let instance = Instance::resume(V0_7, "founding");
-    instance.check_same_cluster();
-    instance.check_empty();
-}
+for_releases!(V0_7.., the_successor_of_a_closed_cluster_knows_the_downtime);
 
-#[test]
-fn an_anchored_member_of_0_7_keeps_its_cluster_and_data() {
-    let instance = Instance::resume(V0_7, "running");
-    instance.check_same_cluster();
-    instance.check_data();
-}
-
-#[test]
-fn a_rescue_that_0_7_began_keeps_the_data() {
-    let instance = Instance::resume(V0_7, "rescuing");
-    instance.check_successor();
-    instance.check_data();
-}
-
-#[test]
-fn a_cluster_is_founded_from_a_survivor_file_of_0_7() {
-    let instance = Instance::resume(V0_7, "survivor");
-    instance.check_same_cluster();
-    instance.check_data();
-}
-
-#[test]
-fn a_rescue_that_0_7_allowed_to_be_empty_needs_no_survivor() {
-    let instance = Instance::resume(V0_7, "rescuing-or-empty");
-    instance.check_successor();
-    instance.check_empty();
-}
-
-#[test]
-fn a_cluster_that_0_7_closed_or_began_to_close_gets_an_empty_successor() {
-    for stage in ["closing", "closed"] {
-        let instance = Instance::resume(V0_7, stage);
-        instance.check_successor();
-        instance.check_empty();
-    }
-}
-
-#[test]
-fn two_voters_of_0_7_keep_their_votes_and_data() {
-    check_two_voters(&Stage::load(V0_7, "anchored/two-voters"));
-}
-
-#[test]
-fn the_successor_of_a_cluster_that_0_7_closed_knows_the_downtime() {
-    Instance::resume(V0_7, "closed").check_downtime();
-}
-
-#[test]
-fn a_blank_record_of_0_8_gets_a_first_cluster() {
-    let instance = Instance::resume(V0_8, "blank");
-    instance.check_successor();
-    instance.check_empty();
-}
-
-#[test]
-fn a_founding_that_0_8_began_is_completed() {
-    let instance = Instance::resume(V0_8, "founding");
-    instance.check_same_cluster();
-    instance.check_empty();
-}
-
-#[test]
-fn an_anchored_member_of_0_8_keeps_its_cluster_and_data() {
-    let instance = Instance::resume(V0_8, "running");
-    instance.check_same_cluster();
-    instance.check_data();
-}
-
-#[test]
-fn a_rescue_that_0_8_began_keeps_the_data() {
-    let instance = Instance::resume(V0_8, "rescuing");
-    instance.check_successor();
-    instance.check_data();
-}
-
-#[test]
-fn a_cluster_is_founded_from_a_survivor_file_of_0_8() {
-    let instance = Instance::resume(V0_8, "survivor");
-    instance.check_same_cluster();
-    instance.check_data();
-}
-
-#[test]
-fn a_rescue_that_0_8_allowed_to_be_empty_needs_no_survivor() {
-    let instance = Instance::resume(V0_8, "rescuing-or-empty");
-    instance.check_successor();
-    instance.check_empty();
-}
-
-#[test]
-fn a_cluster_that_0_8_closed_or_began_to_close_gets_an_empty_successor() {
-    for stage in ["closing", "closed"] {
-        let instance = Instance::resume(V0_8, stage);
-        instance.check_successor();
-        instance.check_empty();
-    }
-}
-
-#[test]
-fn two_voters_of_0_8_keep_their_votes_and_data() {
-    check_two_voters(&Stage::load(V0_8, "anchored/two-voters"));
-}
-
-#[test]
-fn the_successor_of_a_cluster_that_0_8_closed_knows_the_downtime() {
-    Instance::resume(V0_8, "closed").check_downtime();
+fn the_successor_of_a_closed_cluster_knows_the_downtime(release: Release) {
+    Instance::resume(release, "closed").check_downtime();
 }
 
 /// Restarts both voters of a stage, each at a new address.

@@ -6,18 +6,16 @@
 
 use std::{future::pending, time::Duration};
 
-use quorate::{Error, service::Schedule};
+use quorate::{Error, Release, service::Schedule};
 use testkit::wait;
 use tokio::select;
 
-use super::{
-    anchored::{Instance, Stage, check_two_voters, field},
-    releases::V0_8,
-};
+use super::anchored::{Instance, Stage, check_two_voters, field};
 
-#[test]
-fn an_instance_joins_a_cluster_of_0_8_that_has_invited_another() {
-    let stage = load_with_recovery("invited");
+for_releases!(V0_8.., an_instance_joins_a_cluster_that_has_invited_another);
+
+fn an_instance_joins_a_cluster_that_has_invited_another(release: Release) {
+    let stage = load_with_recovery(release, "invited");
     let first = stage.resume(Some("data"));
     first.check_same_cluster();
     let second = stage.resume(None);
@@ -25,24 +23,27 @@ fn an_instance_joins_a_cluster_of_0_8_that_has_invited_another() {
     second.check_data();
 }
 
-#[test]
-fn the_listed_voters_of_0_8_keep_their_votes_and_data() {
-    for instance in check_two_voters(&load_with_recovery("voters")) {
+for_releases!(V0_8.., the_listed_voters_keep_their_votes_and_data);
+
+fn the_listed_voters_keep_their_votes_and_data(release: Release) {
+    for instance in check_two_voters(&load_with_recovery(release, "voters")) {
         check_commit(&instance);
     }
 }
 
+for_releases!(V0_8.., a_listed_voter_recovers_after_the_shorter_wait);
+
 /// Without the line `voters`, the instance would wait for a quarter of an hour.
-#[test]
-fn a_voter_that_0_8_listed_recovers_after_the_shorter_wait() {
-    let instance = load_with_recovery("voters").resume(Some("data"));
+fn a_listed_voter_recovers_after_the_shorter_wait(release: Release) {
+    let instance = load_with_recovery(release, "voters").resume(Some("data"));
     instance.check_successor();
     instance.check_data();
 }
 
-#[test]
-fn the_winner_of_a_tie_break_of_0_8_goes_on_alone_and_takes_the_loser_back() {
-    let stage = load_with_recovery("won");
+for_releases!(V0_8.., the_winner_of_a_tie_break_goes_on_alone_and_takes_the_loser_back);
+
+fn the_winner_of_a_tie_break_goes_on_alone_and_takes_the_loser_back(release: Release) {
+    let stage = load_with_recovery(release, "won");
     let winner = stage.resume(Some("data"));
     winner.check_same_cluster();
     check_commit(&winner);
@@ -56,25 +57,28 @@ fn the_winner_of_a_tie_break_of_0_8_goes_on_alone_and_takes_the_loser_back() {
     });
 }
 
-#[test]
-fn a_voter_that_idled_with_0_8_serves_again_and_removes_the_line() {
-    let instance = load("idle").resume(Some("data"));
+for_releases!(V0_8.., a_voter_that_idled_serves_again_and_removes_the_line);
+
+fn a_voter_that_idled_serves_again_and_removes_the_line(release: Release) {
+    let instance = load(release, "idle").resume(Some("data"));
     instance.check_same_cluster();
     instance.check_data();
     assert!(!instance.new_record.contains("\nidle "), "{}", instance.new_record);
 }
 
+for_releases!(V0_8.., the_successor_of_an_idle_or_closed_cluster_inherits_an_exact_position);
+
 /// Without the line `idle`, the wait of that stage would be endless.
-#[test]
-fn the_successor_of_an_idle_or_closed_cluster_of_0_8_inherits_an_exact_position() {
+fn the_successor_of_an_idle_or_closed_cluster_inherits_an_exact_position(release: Release) {
     for stage in ["idle", "closed"] {
-        check_inherited_pause(&load(stage).resume(None));
+        check_inherited_pause(&load(release, stage).resume(None));
     }
 }
 
-#[test]
-fn the_successor_of_a_running_cluster_of_0_8_inherits_a_position_in_doubt() {
-    check_inherited_pause(&load_with_recovery("invited").resume(None));
+for_releases!(V0_8.., the_successor_of_a_running_cluster_inherits_a_position_in_doubt);
+
+fn the_successor_of_a_running_cluster_inherits_a_position_in_doubt(release: Release) {
+    check_inherited_pause(&load_with_recovery(release, "invited").resume(None));
 }
 
 /// Checks that the line `commit`, a term and an index, has not fallen.
@@ -112,12 +116,12 @@ fn check_inherited_pause(instance: &Instance) {
     runtime.expect("a runtime").block_on(check).expect("a pause").expect("a running member");
 }
 
-fn load(stage: &str) -> Stage {
-    Stage::load(V0_8, &format!("lines/{stage}"))
+fn load(release: Release, stage: &str) -> Stage {
+    Stage::load(release, &format!("lines/{stage}"))
 }
 
-fn load_with_recovery(stage: &str) -> Stage {
-    let mut stage = load(stage);
+fn load_with_recovery(release: Release, stage: &str) -> Stage {
+    let mut stage = load(release, stage);
     stage.recover_after = Some(Duration::from_secs(20));
     stage
 }

@@ -13,59 +13,16 @@ use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, copy, listing, path, stores},
+    releases::{V0_3, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
 const VOTERS: usize = 3;
 const MEMBERS: usize = 4;
 
-#[test]
-fn members_of_0_2_keep_their_identity_and_data() {
-    check_members(V0_2, |_| {});
-}
+for_releases!(V0_2.., members_keep_their_identity_and_data);
 
-#[test]
-fn members_of_0_3_keep_their_identity_data_and_recipes() {
-    check_members(V0_3, check_recipes);
-}
-
-#[test]
-fn members_of_0_4_keep_their_identity_data_and_recipes() {
-    check_members(V0_4, check_recipes);
-}
-
-#[test]
-fn members_of_0_5_keep_their_identity_data_and_recipes() {
-    check_members(V0_5, check_recipes);
-}
-
-#[test]
-fn members_of_0_6_keep_their_identity_data_and_recipes() {
-    check_members(V0_6, check_recipes);
-}
-
-#[test]
-fn members_of_0_7_keep_their_identity_data_and_recipes() {
-    check_members(V0_7, check_recipes);
-}
-
-#[test]
-fn members_of_0_8_keep_their_identity_data_and_recipes() {
-    check_members(V0_8, check_recipes);
-}
-
-fn check_recipes(member: &Member) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let check = async {
-        let check = recipes::check_persistent_state(member);
-        tokio::time::timeout(wait::DEADLINE, check).await
-    };
-    runtime.expect("a runtime").block_on(check).expect("in time").expect("the recipes work");
-}
-
-/// Checks the members of a release, and then passes one of them to `check_more`.
-fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
+fn members_keep_their_identity_and_data(release: Release) {
     let stored = stores(release).join("members");
     let data = tempfile::tempdir().expect("a directory");
     let members = start(&stored, data.path());
@@ -107,7 +64,18 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
     let write = |term: quorate::service::Term| term.put("/app/report", "8").wait();
     members[2].with_lock_blocking("/locks/report", write).expect("the lock").expect("a write");
     assert_eq!(members[3].get("/app/report").wait().expect("a read"), Some("8".into()));
-    check_more(&members[3]);
+    if release >= V0_3 {
+        check_recipes(&members[3]);
+    }
+}
+
+fn check_recipes(member: &Member) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let check = async {
+        let check = recipes::check_persistent_state(member);
+        tokio::time::timeout(wait::DEADLINE, check).await
+    };
+    runtime.expect("a runtime").block_on(check).expect("in time").expect("the recipes work");
 }
 
 /// Starts the members on copies of their directories, on free ports.

@@ -7,15 +7,43 @@
 //! Except for `compaction` and `scanner`, the modules check that this build continues from what
 //! earlier releases have stored in `tests/stores`.
 
+/// Runs the function `$check` for each release from `$first` on, as the tests `$check::of_0_1` and
+/// so on. This is the list of the releases that have stores.
+macro_rules! for_releases {
+    ($first:ident.., $check:ident) => {
+        mod $check {
+            for_releases!(@$first $check);
+        }
+    };
+    (@V0_1 $check:ident) => { for_releases!(@test $check of_0_1 V0_1 V0_2); };
+    (@V0_2 $check:ident) => { for_releases!(@test $check of_0_2 V0_2 V0_3); };
+    (@V0_3 $check:ident) => { for_releases!(@test $check of_0_3 V0_3 V0_4); };
+    (@V0_4 $check:ident) => { for_releases!(@test $check of_0_4 V0_4 V0_5); };
+    (@V0_5 $check:ident) => { for_releases!(@test $check of_0_5 V0_5 V0_6); };
+    (@V0_6 $check:ident) => { for_releases!(@test $check of_0_6 V0_6 V0_7); };
+    (@V0_7 $check:ident) => { for_releases!(@test $check of_0_7 V0_7 V0_8); };
+    (@V0_8 $check:ident) => { for_releases!(@test $check of_0_8 V0_8 V0_9); };
+    (@V0_9 $check:ident) => { for_releases!(@test $check of_0_9 V0_9); };
+    (@test $check:ident $name:ident $release:ident $($next:ident)?) => {
+        #[test]
+        fn $name() {
+            super::$check($crate::storage::releases::$release);
+        }
+        $(for_releases!(@$next $check);)?
+    };
+}
+
 mod anchored;
 mod compaction;
 mod lines;
 mod member_directories;
 mod outcomes;
+mod positions;
 mod ranges;
 mod recipes;
 mod recovery;
 mod releases;
+mod rules;
 // Only Windows lets a reader block changes to a file.
 #[cfg(windows)]
 mod scanner;

@@ -13,102 +13,14 @@ use quorate::{ClusterId, Config, NodeId, Release, Service};
 
 use super::{
     anchored::{Instance, Stage, check_two_voters},
-    releases::{V0_7, V0_8, check_recovered, copy, open, stores},
+    releases::{first_host, open, open_stage, stores},
 };
 
-#[test]
-fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
-    check_stores(V0_7);
-}
-
-#[test]
-fn stores_of_0_8_keep_their_recovery_setting_and_their_digest() {
-    check_stores(V0_8);
-}
-
-#[test]
-fn a_founding_with_recovery_that_0_7_began_is_completed() {
-    check_founding(V0_7);
-}
-
-#[test]
-fn a_founding_with_recovery_that_0_8_began_is_completed() {
-    check_founding(V0_8);
-}
-
-#[test]
-fn a_member_of_0_7_with_a_recovery_setting_keeps_its_cluster_and_data() {
-    check_member(V0_7);
-}
-
-#[test]
-fn a_member_of_0_8_with_a_recovery_setting_keeps_its_cluster_and_data() {
-    check_member(V0_8);
-}
-
-#[test]
-fn two_voters_of_0_7_with_a_recovery_setting_keep_their_votes_and_data() {
-    check_voters(V0_7);
-}
-
-#[test]
-fn two_voters_of_0_8_with_a_recovery_setting_keep_their_votes_and_data() {
-    check_voters(V0_8);
-}
-
-#[test]
-fn a_recovery_that_0_7_began_keeps_the_data() {
-    check_marked(V0_7);
-}
-
-#[test]
-fn a_recovery_that_0_8_began_keeps_the_data() {
-    check_marked(V0_8);
-}
-
-#[test]
-fn a_recovery_that_0_7_won_or_completed_keeps_its_cluster_and_data() {
-    check_won(V0_7);
-}
-
-#[test]
-fn a_recovery_that_0_8_won_or_completed_keeps_its_cluster_and_data() {
-    check_won(V0_8);
-}
-
-#[test]
-fn a_cluster_that_0_7_recovered_without_a_tree_continues_with_and_without_its_setting() {
-    check_without_tree(V0_7);
-}
-
-#[test]
-fn a_cluster_that_0_8_recovered_without_a_tree_continues_with_and_without_its_setting() {
-    check_without_tree(V0_8);
-}
-
-#[test]
-fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_downtime() {
-    check_empty_instance(V0_7);
-}
-
-#[test]
-fn an_empty_instance_replaces_a_record_of_0_8_with_a_finite_wait_and_knows_the_downtime() {
-    check_empty_instance(V0_8);
-}
-
-#[test]
-fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
-    check_backup(V0_7);
-}
-
-#[test]
-fn a_backup_of_a_cluster_that_0_8_recovered_serves_without_an_anchor() {
-    check_backup(V0_8);
-}
+for_releases!(V0_7.., stores_keep_their_setting_and_their_digest);
 
 /// A bare node has no option and no anchor, so it can have the setting only from its store.
-fn check_stores(release: Release) {
-    // `check_recovered` compares the status, with the digest of the state, to the file `expected`.
+fn stores_keep_their_setting_and_their_digest(release: Release) {
+    // `open_stage` compares the status, with the digest of the state, to the file `expected`.
     for (stage, setting, predecessors) in [
         ("running", Some(FIRST_WAIT), 0),
         ("changed", Some(LATER_WAIT), 0),
@@ -117,33 +29,24 @@ fn check_stores(release: Release) {
         ("recovered-empty", Some(LATER_WAIT), 2),
         ("turned-off", None, 2),
     ] {
-        let stored = stores(release).join("recovery").join(stage);
-        let expected = fs::read_to_string(stored.join("expected")).expect("the status");
-        // That file starts with the member's id.
-        let number = expected.split(' ').next().and_then(|word| word.parse().ok());
-        let id = number.and_then(NodeId::new).expect("the id of the member");
-        let data = tempfile::tempdir().expect("a directory");
-        copy(&stored.join("data"), data.path());
-        let name = ClusterId::named("anchored");
-        // In this stage, the saved store is that of the second voter, which is not a founder.
-        let has_joined = stage == "two-voters";
-        let config =
-            if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
-        let mut cluster = open([config.build().expect("in range")], |_| data.path().into());
-        check_recovered(&mut cluster, release, &stored);
-        let status = cluster.status(id);
+        let (_data, cluster) = open_stage(release, &format!("recovery/{stage}"));
+        let status = first_host(&cluster).node().status();
         assert_eq!(status.recover_after, setting, "{stage}");
         assert_eq!(status.predecessors.len(), predecessors, "{stage}");
     }
 }
 
-fn check_founding(release: Release) {
+for_releases!(V0_7.., a_founding_is_completed);
+
+fn a_founding_is_completed(release: Release) {
     let instance = resume(release, "founding", Some(FIRST_WAIT));
     instance.check_same_cluster();
     instance.check_empty();
 }
 
-fn check_member(release: Release) {
+for_releases!(V0_7.., a_member_keeps_its_cluster_and_data);
+
+fn a_member_keeps_its_cluster_and_data(release: Release) {
     for (stage, wait) in [("running", FIRST_WAIT), ("changed", LATER_WAIT)] {
         let instance = resume(release, stage, Some(wait));
         instance.check_same_cluster();
@@ -151,19 +54,25 @@ fn check_member(release: Release) {
     }
 }
 
-fn check_voters(release: Release) {
+for_releases!(V0_7.., two_voters_keep_their_votes_and_data);
+
+fn two_voters_keep_their_votes_and_data(release: Release) {
     for instance in check_two_voters(&load(release, "two-voters", Some(LATER_WAIT))) {
         instance.check_setting(Some(LATER_WAIT));
     }
 }
 
-fn check_marked(release: Release) {
+for_releases!(V0_7.., a_recovery_that_has_begun_keeps_the_data);
+
+fn a_recovery_that_has_begun_keeps_the_data(release: Release) {
     let instance = resume(release, "marked", Some(LATER_WAIT));
     instance.check_successor();
     instance.check_data();
 }
 
-fn check_won(release: Release) {
+for_releases!(V0_7.., a_won_or_completed_recovery_keeps_its_cluster_and_data);
+
+fn a_won_or_completed_recovery_keeps_its_cluster_and_data(release: Release) {
     for stage in ["survivor", "recovered"] {
         let instance = resume(release, stage, Some(LATER_WAIT));
         instance.check_same_cluster();
@@ -171,7 +80,9 @@ fn check_won(release: Release) {
     }
 }
 
-fn check_without_tree(release: Release) {
+for_releases!(V0_7.., a_cluster_recovered_without_a_tree_continues_with_and_without_its_setting);
+
+fn a_cluster_recovered_without_a_tree_continues_with_and_without_its_setting(release: Release) {
     for (stage, wait) in [("recovered-empty", Some(LATER_WAIT)), ("turned-off", None)] {
         let instance = resume(release, stage, wait);
         instance.check_same_cluster();
@@ -179,7 +90,12 @@ fn check_without_tree(release: Release) {
     }
 }
 
-fn check_empty_instance(release: Release) {
+for_releases!(
+    V0_7..,
+    an_empty_instance_replaces_a_record_with_a_finite_wait_and_knows_the_downtime
+);
+
+fn an_empty_instance_replaces_a_record_with_a_finite_wait_and_knows_the_downtime(release: Release) {
     // `None` starts the instance on an empty directory.
     let instance = load(release, "running", Some(FIRST_WAIT)).resume(None);
     instance.check_successor();
@@ -189,7 +105,9 @@ fn check_empty_instance(release: Release) {
     instance.check_downtime();
 }
 
-fn check_backup(release: Release) {
+for_releases!(V0_7.., a_backup_of_a_recovered_cluster_serves_without_an_anchor);
+
+fn a_backup_of_a_recovered_cluster_serves_without_an_anchor(release: Release) {
     let backup = fs::read(stores(release).join("recovery/recovered/backup")).expect("the backup");
     let data = tempfile::tempdir().expect("a directory");
     let id = NodeId::new(1).expect("not 0");

@@ -31,10 +31,11 @@ use quorate::{
     node::Consistency,
     store::{Batch, BoxError, Change, Store},
 };
+use tempfile::TempDir;
 
 use super::{outcomes, ranges, recipes, values_and_records};
 
-const V0_1: Release = Release { major: 0, minor: 1 };
+pub(crate) const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
 pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
@@ -42,146 +43,14 @@ pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
 pub(crate) const V0_8: Release = Release { major: 0, minor: 8 };
+pub(crate) const V0_9: Release = Release { major: 0, minor: 9 };
 /// The release to whose rules a cluster upgrades once all its members run this build.
 const NEWEST_RULES: Release = Release { major: 0, minor: 9 };
 
-#[test]
-fn stores_of_0_1_open_whole_and_are_upgraded() {
-    check_directories(V0_1);
-}
-
-#[test]
-fn stores_of_0_2_open_whole_and_are_upgraded() {
-    check_directories(V0_2);
-}
-
-#[test]
-fn stores_of_0_3_open_whole_and_their_recipes_continue() {
-    check_directories(V0_3);
-}
-
-#[test]
-fn stores_of_0_4_open_whole_and_their_recipes_continue() {
-    check_directories(V0_4);
-}
-
-#[test]
-fn stores_of_0_5_open_whole_and_their_recipes_continue() {
-    check_directories(V0_5);
-}
-
-#[test]
-fn stores_of_0_6_open_whole_and_their_recipes_continue() {
-    check_directories(V0_6);
-}
-
-#[test]
-fn stores_of_0_7_open_whole_and_their_recipes_continue() {
-    check_directories(V0_7);
-}
-
-#[test]
-fn stores_of_0_8_open_whole_and_their_recipes_continue() {
-    check_directories(V0_8);
-}
-
-#[test]
-fn records_of_0_3_open_whole_and_their_recipes_continue() {
-    check_records(V0_3);
-}
-
-#[test]
-fn records_of_0_4_open_whole_and_their_recipes_continue() {
-    check_records(V0_4);
-}
-
-#[test]
-fn records_of_0_5_open_whole_and_their_recipes_continue() {
-    check_records(V0_5);
-}
-
-#[test]
-fn records_of_0_6_open_whole_and_their_recipes_continue() {
-    check_records(V0_6);
-}
-
-#[test]
-fn records_of_0_7_open_whole_and_their_recipes_continue() {
-    check_records(V0_7);
-}
-
-#[test]
-fn records_of_0_8_open_whole_and_their_recipes_continue() {
-    check_records(V0_8);
-}
-
-#[test]
-fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
-    check_restored(V0_3);
-}
-
-#[test]
-fn a_cluster_that_0_4_restored_keeps_its_ancestry() {
-    check_restored(V0_4);
-}
-
-#[test]
-fn a_cluster_that_0_5_restored_keeps_its_ancestry() {
-    check_restored(V0_5);
-}
-
-#[test]
-fn a_cluster_that_0_6_restored_keeps_its_ancestry() {
-    check_restored(V0_6);
-}
-
-#[test]
-fn a_cluster_that_0_7_restored_keeps_its_ancestry() {
-    check_restored(V0_7);
-}
-
-#[test]
-fn a_cluster_that_0_8_restored_keeps_its_ancestry() {
-    check_restored(V0_8);
-}
-
-#[test]
-fn a_backup_of_0_2_is_restored_whole() {
-    check_backup(V0_2);
-}
-
-#[test]
-fn a_backup_of_0_3_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_3);
-}
-
-#[test]
-fn a_backup_of_0_4_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_4);
-}
-
-#[test]
-fn a_backup_of_0_5_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_5);
-}
-
-#[test]
-fn a_backup_of_0_6_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_6);
-}
-
-#[test]
-fn a_backup_of_0_7_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_7);
-}
-
-#[test]
-fn a_backup_of_0_8_is_restored_whole_and_its_recipes_continue() {
-    check_backup(V0_8);
-}
+for_releases!(V0_3.., a_restored_cluster_keeps_its_ancestry);
 
 /// Checks a cluster that `release` restored from a backup, and then wrote to.
-fn check_restored(release: Release) {
+fn a_restored_cluster_keeps_its_ancestry(release: Release) {
     let stored = stores(release).join("restored");
     let data = tempfile::tempdir().expect("a directory");
     copy(&stored.join("1"), data.path());
@@ -196,8 +65,10 @@ fn check_restored(release: Release) {
     check_recipes(&mut cluster, release);
 }
 
+for_releases!(V0_1.., a_backup_is_restored_whole);
+
 /// Restores the backup of `release` with this build, and checks its tree and ACLs.
-fn check_backup(release: Release) {
+fn a_backup_is_restored_whole(release: Release) {
     let stores = stores(release);
     let data = tempfile::tempdir().expect("a directory");
     let id = NodeId::new(1).expect("not 0");
@@ -225,7 +96,9 @@ fn check_backup(release: Release) {
     }
 }
 
-fn check_directories(release: Release) {
+for_releases!(V0_1.., stores_open_whole_and_are_upgraded);
+
+fn stores_open_whole_and_are_upgraded(release: Release) {
     let stores = stores(release);
     let copies = tempfile::tempdir().expect("a directory");
     let cluster = open(founders(), |id| {
@@ -235,7 +108,9 @@ fn check_directories(release: Release) {
     check_founders(cluster, release, &stores);
 }
 
-fn check_records(release: Release) {
+for_releases!(V0_3.., records_open_whole_and_are_upgraded);
+
+fn records_open_whole_and_are_upgraded(release: Release) {
     let records = stores(release).join("records");
     let cluster = open(founders(), |id| Records::read(&records.join(id)).into());
     check_founders(cluster, release, &records);
@@ -341,8 +216,47 @@ pub(crate) fn open(
     cluster
 }
 
-fn first_host(cluster: &World) -> &Host {
-    &cluster.servers[&numbers()[0]].host
+/// Opens a copy of the store `name` of the single member that `tests/stores/single/mod.rs` runs,
+/// and checks the recovered state.
+pub(crate) fn open_single(release: Release, name: &str) -> (TempDir, World) {
+    let stored = stores(release).join(name);
+    let data = tempfile::tempdir().expect("a directory");
+    copy(&stored.join("1"), data.path());
+    let id = numbers()[0];
+    let config = Config::founding(ClusterId::named("single"), id, [id]).build();
+    let mut cluster = open([config.expect("in range")], |_| data.path().into());
+    check_recovered(&mut cluster, release, &stored);
+    (data, cluster)
+}
+
+/// Opens a copy of the store in a stage of a cluster with an anchor, and checks the
+/// recovered state. The node runs without that anchor.
+pub(crate) fn open_stage(release: Release, stage: &str) -> (TempDir, World) {
+    let stored = stores(release).join(stage);
+    let expected = fs::read_to_string(stored.join("expected")).expect("the status");
+    // That file starts with the member's id.
+    let number = expected.split(' ').next().and_then(|word| word.parse().ok());
+    let id = number.and_then(NodeId::new).expect("the id of the member");
+    let data = tempfile::tempdir().expect("a directory");
+    copy(&stored.join("data"), data.path());
+    let name = ClusterId::named("anchored");
+    // In this stage, the saved store is that of the second voter, which is not a founder.
+    let has_joined = stored.ends_with("two-voters");
+    let config =
+        if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
+    let mut cluster = open([config.build().expect("in range")], |_| data.path().into());
+    check_recovered(&mut cluster, release, &stored);
+    (data, cluster)
+}
+
+/// Returns the number of children of a znode on the first member, or `None` if it is missing.
+pub(crate) fn children(cluster: &World, parent: &str) -> Option<u64> {
+    let stat = first_host(cluster).node().view().stat(&path(parent)).expect("a readable znode");
+    stat.map(|stat| stat.children)
+}
+
+pub(crate) fn first_host(cluster: &World) -> &Host {
+    &cluster.servers.values().next().expect("a running member").host
 }
 
 /// Checks that the state is the one that the earlier release recovered from the same stores. The

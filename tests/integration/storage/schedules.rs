@@ -15,19 +15,11 @@ use futures_util::future::try_join_all;
 use quorate::{ClusterId, Config, Error, NodeId, Release, Service, service::Schedule};
 use tokio::select;
 
-use super::releases::{V0_7, V0_8, check_recovered, copy, open, stores};
+use super::releases::{check_recovered, copy, open, stores};
 
-#[test]
-fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
-    check_schedules(V0_7);
-}
+for_releases!(V0_7.., schedules_keep_their_pauses_and_their_changes_of_times);
 
-#[test]
-fn schedules_of_0_8_keep_their_pauses_and_their_changes_of_times() {
-    check_schedules(V0_8);
-}
-
-fn check_schedules(release: Release) {
+fn schedules_keep_their_pauses_and_their_changes_of_times(release: Release) {
     let stored = stores(release).join("schedules");
     let data = tempfile::tempdir().expect("a directory");
     copy(&stored.join("1"), data.path());

@@ -4,22 +4,26 @@
 
 use std::time::Duration;
 
-use fixtures::world::{World, numbers};
-use quorate::List;
+use fixtures::world::World;
+use quorate::Release;
 use tempfile::TempDir;
 
-use super::releases::{V0_8, check_recovered, copy, founders, open, path, stores};
+use super::releases::{
+    V0_8, V0_9, check_recovered, children, copy, first_host, founders, open, open_single, stores,
+};
 
 /// Opens a copy of the stores. Returns its directory, the cluster, and the paths of the containers.
-fn recovered() -> (TempDir, World, Vec<String>) {
-    let stored = stores(V0_8);
+fn recovered(release: Release) -> (TempDir, World, Vec<String>) {
+    let stored = stores(release);
     let copies = tempfile::tempdir().expect("a directory");
     let mut cluster = open(founders(), |id| {
         copy(&stored.join(id), &copies.path().join(id));
         copies.path().join(id).into()
     });
-    check_recovered(&mut cluster, V0_8, &stored);
-    assert_eq!(children(&cluster, "/parents"), None, "the writer has released these locks");
+    check_recovered(&mut cluster, release, &stored);
+    // The writer has released this lock, which only the rules of 0.8 remove at once.
+    let released = if release == V0_8 { None } else { Some(0) };
+    assert_eq!(children(&cluster, "/parents/4/of/lock"), released);
 
     let mut containers = Vec::new();
     for round in ROUNDS {
@@ -35,11 +39,11 @@ fn recovered() -> (TempDir, World, Vec<String>) {
 
 #[test]
 fn containers_of_0_8_are_removed_with_their_last_claim() {
-    let (_copies, mut cluster, containers) = recovered();
+    let (_copies, mut cluster, containers) = recovered(V0_8);
     // The sessions of the claims expire.
     cluster.until(|cluster| {
         let counts = containers.iter().filter_map(|container| children(cluster, container));
-        let counts: Vec<usize> = counts.collect();
+        let counts: Vec<u64> = counts.collect();
         assert!(!counts.contains(&0), "a container has outlived its children");
         counts.is_empty()
     });
@@ -49,10 +53,11 @@ fn containers_of_0_8_are_removed_with_their_last_claim() {
     }
 }
 
-#[test]
-fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
-    let (_copies, mut cluster, containers) = recovered();
-    let client = cluster.servers[&numbers()[0]].host.client();
+for_releases!(V0_8.., containers_get_a_grace_period);
+
+fn containers_get_a_grace_period(release: Release) {
+    let (_copies, mut cluster, containers) = recovered(release);
+    let client = first_host(&cluster).client();
     cluster.finish(client.finish_upgrade()).expect("all members run this release");
 
     cluster.until(|cluster| children(cluster, "/transient/1/lock") == Some(0));
@@ -67,11 +72,14 @@ fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
     }
 }
 
-/// Returns the number of children of a znode on the first member, or `None` if it is missing.
-fn children(cluster: &World, parent: &str) -> Option<usize> {
-    let view = cluster.servers[&numbers()[0]].host.node().view();
-    let page = view.list(&List::of(path(parent))).ok()?;
-    Some(page.children.len())
+/// `tests/stores/unused/mod.rs` has used 1,550 locks. Its leader has removed some of their
+/// containers early, and the others are within their grace period.
+#[test]
+fn early_removals_of_0_9_are_replayed_and_the_other_containers_expire() {
+    let (_data, mut cluster) = open_single(V0_9, "unused");
+    let left = children(&cluster, "/flood").expect("the parent of the locks");
+    assert!((1_000..1_250).contains(&left), "{left} containers are left");
+    cluster.until(|cluster| children(cluster, "/flood").unwrap_or(0) == 0);
 }
 
 /// The writer's rounds that have left claims.
