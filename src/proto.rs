@@ -1663,6 +1663,10 @@ pub struct ClientMessageRecord {
     /// The request id, which the response repeats. Also identifies a watch or a keep-alive.
     #[prost(uint64, tag = "1")]
     pub number: u64,
+    /// Since release 0.10, with `window_end`: the client's release, as in
+    /// EntryRecord.needs_release.
+    #[prost(uint32, tag = "23")]
+    pub release: u32,
     #[prost(
         oneof = "client_message_record::Kind",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
@@ -1708,24 +1712,24 @@ pub mod client_message_record {
         /// Has no response.
         #[prost(message, tag = "16")]
         Login(super::LoginAsk),
-        /// 1 requests a StatusRecord, 2 a snapshot of the state, and since version 4, 3 a
+        /// 1 requests a StatusRecord, 2 a snapshot of the state, and 3 a
         /// ClientLoadsRecord. The response arrives in pieces.
         #[prost(uint32, tag = "17")]
         Inquiry(u32),
-        /// Since version 4: the zxid of a scan that reads no further page. Has no response.
+        /// The zxid of a scan that reads no further page. Has no response.
         #[prost(uint64, tag = "18")]
         EndScan(u64),
-        /// Since version 4: the member sends no further data once the frames of this connection have this
+        /// The member sends no further data once the frames of this connection have this
         /// many bytes in all. Has no response.
         #[prost(uint64, tag = "19")]
         WindowEnd(u64),
-        /// Since version 4: the later keep-alives of `session` ask for `short_ttl_us`. Has no response.
+        /// The later keep-alives of `session` ask for `short_ttl_us`. Has no response.
         #[prost(message, tag = "20")]
         Shorten(super::KeepAlive),
-        /// Since version 5: tracks a claim until `unwatch`. The response is `claim_checked`.
+        /// Tracks a claim until `unwatch`. The response is `claim_checked`.
         #[prost(message, tag = "21")]
         Claim(super::ClaimAsk),
-        /// Since version 5: the client's name, of up to 128 bytes. Has no response.
+        /// The client's name, of up to 128 bytes. Has no response.
         #[prost(string, tag = "22")]
         Name(::prost::alloc::string::String),
     }
@@ -1774,7 +1778,7 @@ pub struct ReadAsk {
     pub consistency: u32,
     #[prost(uint64, tag = "3")]
     pub zxid: u64,
-    /// Since version 5, for a list: the name of a contender that needs only its position. The page may
+    /// For a list: the name of a contender that needs only its position. The page may
     /// omit other names, and its `count` is then the number of omitted contenders that are ahead.
     #[prost(bytes = "bytes", optional, tag = "11")]
     pub contender: ::core::option::Option<::prost::bytes::Bytes>,
@@ -1798,7 +1802,6 @@ pub mod read_ask {
         Descendants(super::DescendantsAsk),
         #[prost(bool, tag = "9")]
         Barrier(bool),
-        /// Since version 3.
         #[prost(message, tag = "10")]
         Scan(super::ScanAsk),
     }
@@ -1861,16 +1864,16 @@ pub struct WatchAsk {
     /// Delivers the existing znodes first.
     #[prost(bool, tag = "11")]
     pub content: bool,
-    /// Since release 0.5: the client joins the parts of a transaction's events.
+    /// Always true: the client joins the parts of a transaction's events.
     #[prost(bool, tag = "12")]
     pub in_parts: bool,
-    /// Since release 0.5: the watch guards a claim, so its messages overtake data.
+    /// Always false. A member refuses a client that guards a claim with a watch.
     #[prost(bool, tag = "13")]
     pub is_claim: bool,
-    /// Since version 5: the client keeps the data that it has got last, and can apply edits to it.
+    /// The client keeps the data that it has got last, and can apply edits to it.
     #[prost(bool, tag = "14")]
     pub takes_edits: bool,
-    /// Since version 6: the watch belongs to a follower, which takes `access` reports.
+    /// The watch belongs to a follower, which takes `access` reports.
     #[prost(bool, tag = "15")]
     pub takes_reports: bool,
 }
@@ -1879,7 +1882,7 @@ pub struct MemberAsk {
     #[prost(uint64, tag = "1")]
     pub node: u64,
     /// 1 add a learner, 2 promote, 3 remove, 4 remove even if no quorum is reachable afterwards.
-    /// Since version 2: 5 transfer the leadership, whose response is one empty piece.
+    /// 5 transfer the leadership, whose response is one empty piece.
     #[prost(uint32, tag = "2")]
     pub change: u32,
 }
@@ -1936,16 +1939,16 @@ pub mod server_message_record {
         State(super::MemberState),
         #[prost(message, tag = "17")]
         Piece(super::PieceRecord),
-        /// Since version 4: like `renewed`, for a session whose TTL was lowered to this many microseconds.
+        /// Like `renewed`, for a session whose TTL was lowered to this many microseconds.
         #[prost(uint64, tag = "18")]
         RenewedForUs(u64),
-        /// Since version 5: 1 if the claim is present, 2 if it was removed, 3 if its session is not attached.
+        /// 1 if the claim is present, 2 if it was removed, 3 if its session is not attached.
         #[prost(uint32, tag = "19")]
         ClaimChecked(u32),
-        /// Since version 5: a claim that was present has been removed. Precedes all later confirmations.
+        /// A claim that was present has been removed. Precedes all later confirmations.
         #[prost(bool, tag = "20")]
         ClaimRemoved(bool),
-        /// Since version 6, if the client has set `takes_reports`: 1 if the watched path is readable or absent,
+        /// If the client has set `takes_reports`: 1 if the watched path is readable or absent,
         /// 2 if it is unreadable, 3 like 1 if a hidden change calls for a reload, 4 like 1 if a readable
         /// znode has become unreadable. The first one follows `armed`.
         #[prost(uint32, tag = "21")]
@@ -1985,7 +1988,6 @@ pub mod found_record {
         Descendants(super::DescendantsFound),
         #[prost(bool, tag = "6")]
         Barrier(bool),
-        /// Since version 3.
         #[prost(message, tag = "7")]
         Scan(super::ScanFound),
     }
@@ -2077,7 +2079,7 @@ pub struct EventsRecord {
     /// Length-delimited EventRecord.
     #[prost(bytes = "bytes", tag = "2")]
     pub events: ::prost::bytes::Bytes,
-    /// The next record has more events of this transaction. Only if the client has set `in_parts`.
+    /// The next record has more events of this transaction.
     #[prost(bool, tag = "3")]
     pub more: bool,
     /// The zxid of the previous data, if the data of the only event is a series of length-delimited
@@ -2303,7 +2305,6 @@ pub struct ClientLoadRecord {
     pub read_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub events: u64,
-    /// Since version 5.
     #[prost(string, optional, tag = "11")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2381,19 +2382,19 @@ pub struct MemberState {
     /// The known addresses of the other members, one per line.
     #[prost(bytes = "bytes", tag = "5")]
     pub addresses: ::prost::bytes::Bytes,
-    /// Since release 0.3. The id of the cluster, 16 bytes.
+    /// The id of the cluster, 16 bytes.
     #[prost(bytes = "bytes", tag = "6")]
     pub cluster: ::prost::bytes::Bytes,
-    /// Since release 0.3. As in SnapshotHead.
+    /// As in SnapshotHead.
     #[prost(bytes = "bytes", tag = "7")]
     pub predecessors: ::prost::bytes::Bytes,
-    /// Since release 0.3. The reason why the member refuses clients; empty if it does not.
+    /// The reason why the member refuses clients; empty if it does not.
     #[prost(bytes = "bytes", tag = "8")]
     pub refusal: ::prost::bytes::Bytes,
-    /// Since release 0.4. The number of leading addresses that belong to voters.
+    /// The number of leading addresses that belong to voters.
     #[prost(uint32, tag = "9")]
     pub voters: u32,
-    /// Since release 0.7. As in SnapshotHead.
+    /// As in SnapshotHead.
     #[prost(uint32, optional, tag = "10")]
     pub inherited: ::core::option::Option<u32>,
 }

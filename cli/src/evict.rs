@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{ArgGroup, Args};
 use quorate::{
-    Client, Path, Service, SessionId,
+    Client, Path, SessionId,
     client::ClientKind,
     service::operating::{Eviction, evict, ttl_to_await},
 };
@@ -56,7 +56,9 @@ impl Evict {
         let mut ttl = self.delay.unwrap_or_default();
         for &session in &sessions {
             self.check_owner_obeys(session, &jobs, &survey.instances)?;
-            ttl = ttl.max(self.ttl(&fleet.client, session, &survey.instances)?);
+            // The member is asked for the TTL. That in the session's report is not trusted, because
+            // other clients may have been able to change it.
+            ttl = ttl.max(ttl_to_await(&fleet.client, session.lease()).wait()?);
         }
         let evictions: Vec<Eviction> =
             jobs.iter().flat_map(|job| self.evictions(job, &sessions)).collect();
@@ -159,25 +161,6 @@ impl Evict {
             "{holder} may not notice an eviction: {cause}. Stop its process instead, or pass \
              --force"
         )))
-    }
-
-    /// Asks the member for how long the owner of `session` may rely on a claim that has ended. The
-    /// TTL in its report is not trusted, because other clients may have been able to change it.
-    fn ttl(
-        &self,
-        client: &Client,
-        session: SessionId,
-        instances: &Instances,
-    ) -> Result<Duration, Failure> {
-        let ttl = ttl_to_await(client, session.lease()).wait()?;
-        ttl.or(self.delay).ok_or_else(|| {
-            let example = instances.report(session).map_or(Service::TTL, |report| report.ttl);
-            Failure::usage(format!(
-                "the member runs a release before 0.6, and does not tell the TTL of {}: pass it as \
-                 --delay, such as {example:?}",
-                instances.label(Some(session))
-            ))
-        })
     }
 
     /// Returns the evictions of the claims that `sessions` have in `job`.

@@ -368,8 +368,7 @@ impl Client {
 
     /// Demotes a voter to learner. To demote the leader, transfer the leadership first.
     ///
-    /// Fails until the cluster has finished its upgrade to release 0.3 or later. Not available to
-    /// remote clients.
+    /// Not available to remote clients.
     pub fn demote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Demote(id))
     }
@@ -415,7 +414,7 @@ impl Client {
     /// Starts to transfer the leadership to another voter. Check the [status](Self::status) to see
     /// whether the transfer succeeded.
     ///
-    /// A remote client must be a superuser, and be connected to a member of release 0.3 or later.
+    /// A remote client must be a superuser.
     #[doc(alias = "move_leader")]
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
         self.request(identity, |promise| Call::Local(LocalCall::TransferLeader(to, promise)))

@@ -23,8 +23,8 @@ use crate::{
     },
     id::{Lineage, Zxid},
     namespace::ScanPage,
-    op::{Child, List, OpError},
-    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome, RequestError, SubmitError},
+    op::{Child, List},
+    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
 };
 
 /// The znodes that a [`List`] selects, all from one snapshot. See [`Client::scan`].
@@ -39,11 +39,10 @@ use crate::{
 /// page is due first: 2 s after a first page, or 10 s after a later one. A member without the
 /// snapshot, such as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`] in these cases:
+/// The scan fails with [`OpError::ScanExpired`](crate::op::OpError::ScanExpired) in these cases:
 ///
 /// - Its snapshot must be rebuilt, and more than 10,000 changes have followed it, or the history no
 ///   longer reaches back to it.
-/// - It fails over to a member of an earlier release.
 /// - The caller loses the permission to read a descendant whose children are being scanned or come
 ///   next.
 pub struct Scan {
@@ -238,16 +237,10 @@ impl PageSource {
             consistency: Consistency::AtLeast(zxid),
         };
         let source = Arc::clone(self);
-        let decode = move |output| match scanned(output) {
-            Ok((mut page, _)) => {
-                let next_page = source.page_after(&mut page);
-                Ok((page, next_page))
-            }
-            // The client has failed over to a member whose release is too old for scans.
-            Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
-                Err(RequestError::Op(OpError::ScanExpired { zxid }).into())
-            }
-            Err(error) => Err(error),
+        let decode = move |output| {
+            let (mut page, _) = scanned(output)?;
+            let next_page = source.page_after(&mut page);
+            Ok((page, next_page))
         };
         let page = self.client.request(decode, |reply| Call::Read { read, reply });
         NextPage::Requested(Box::new(page))

@@ -3,11 +3,9 @@
 //! When a follower's watch ends, the follower is loaded again before any further response is
 //! delivered.
 //!
-//! The member reports the changes that an ACL hides from a watch (`access`). If it is too old for
-//! that, periodic reads find them (`checks`).
+//! The member reports the changes that an ACL hides from a watch (`access`).
 
 mod access;
-mod checks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +14,7 @@ use std::{
     time::Duration,
 };
 
-use self::{
-    access::{Detection, GroupAccess, Warnings},
-    checks::{Checks, GroupCheck},
-};
+use self::access::{GroupAccess, Warnings};
 use crate::{
     client::{
         Error, Shared,
@@ -62,7 +57,6 @@ pub(super) struct Follows {
     retries: Vec<u64>,
     /// The groups that are to be loaded again, each with the due time.
     reloads: BTreeMap<u64, Duration>,
-    checks: Checks,
     warnings: Warnings,
     /// The notifications for the changes in this batch of outputs.
     pending_wakeups: Vec<Notify>,
@@ -88,7 +82,6 @@ struct Group {
     /// Whether a remote client has requested a new snapshot for the same watch.
     is_reloading: bool,
     access: GroupAccess,
-    check: GroupCheck,
 }
 
 impl Follows {
@@ -102,7 +95,6 @@ impl Follows {
             barriers: BTreeMap::new(),
             retries: Vec::new(),
             reloads: BTreeMap::new(),
-            checks: Checks::default(),
             warnings: Warnings::default(),
             pending_wakeups: Vec::new(),
             has_caught_up: false,
@@ -163,7 +155,6 @@ impl Follows {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        self.count_changes(id, &changes, routes.now);
         let Some(group) = self.groups.get(&id) else { return };
         let Some(feed) = &group.feed else { return };
         if group.is_paused() {
@@ -171,7 +162,7 @@ impl Follows {
         }
         let cell = group.any_cell();
         // A mirror has no unreadable znodes if the member reports them.
-        let is_exact = cell.scope == Scope::Mirror && group.access.detection == Detection::Reports;
+        let is_exact = cell.scope == Scope::Mirror && group.access.has_reports;
         let has_new_acl = || changes.events.iter().any(|event| event.kind == EventKind::AclChanged);
         if cell.scope != Scope::Value && !is_exact && has_new_acl() {
             // The reload drops the znodes that are unreadable, or were deleted while they were. A
@@ -221,38 +212,19 @@ impl Follows {
     }
 
     /// Replaces the state of a group with the znodes that a member has sent.
-    pub(super) fn load_znodes(
-        &mut self,
-        id: u64,
-        zxid: Zxid,
-        znodes: Vec<ZnodeEntry>,
-        now: Duration,
-    ) {
+    pub(super) fn load_znodes(&mut self, id: u64, zxid: Zxid, znodes: Vec<ZnodeEntry>) {
         self.stop_merging(id);
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let path = &group.any_cell().path;
-        let has_path = znodes.iter().any(|znode| znode.path == *path);
-        let znode_count = znodes.len();
         group.load(zxid, Some(&Snapshot::Znodes(Arc::new(znodes))));
         self.reloads.remove(&id);
-        self.count_snapshot(id, zxid, znode_count, has_path, now);
     }
 
     /// Records that the watch of a group has caught up after its snapshot, and completes the calls
     /// that wait for the first value.
-    pub(super) fn set_in_sync(
-        &mut self,
-        id: u64,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
-    ) {
+    pub(super) fn set_in_sync(&mut self, id: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        if mem::replace(&mut group.is_in_sync, true) {
-            return;
-        }
-        // An application may call `Followed::error` as soon as its call completes.
-        if !self.check_before_calls(id, endpoint, routes) {
-            self.groups[&id].complete_calls();
+        if !mem::replace(&mut group.is_in_sync, true) {
+            group.complete_calls();
         }
     }
 
@@ -326,7 +298,7 @@ impl Follows {
             self.report_lack_of_room(id, error.clone(), self.shared.clock.now());
         }
         if let Some(group) = self.groups.get_mut(&id) {
-            group.set_detection(Detection::None);
+            group.set_has_reports(false);
             for cell in group.cells.values() {
                 // Only the first result counts, so this does not affect a follower that has a
                 // value.
@@ -341,7 +313,7 @@ impl Follows {
         !(self.retries.is_empty() && self.reloads.is_empty())
     }
 
-    /// Retries the loads that have failed, and starts the reloads and checks that are due.
+    /// Retries the loads that have failed, and starts the reloads that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let mut retry = mem::take(&mut self.retries);
         retry.retain(|id| self.groups.contains_key(id));
@@ -361,7 +333,6 @@ impl Follows {
             self.reloads.remove(&id);
             self.reload(id, endpoint, routes);
         }
-        self.start_due_checks(endpoint, routes);
         self.repeat_warnings(routes.now);
     }
 
@@ -371,7 +342,6 @@ impl Follows {
         self.by_path.clear();
         self.group_of.clear();
         self.merge_targets.clear();
-        self.checks = Checks::default();
         self.warnings = Warnings::default();
         let groups = mem::take(&mut self.groups).into_values();
         self.shared.followed.lock().extend(groups.flat_map(|group| group.cells));
@@ -393,7 +363,6 @@ impl Follows {
         cell.set_has_reports(false);
         let group = Group {
             access: GroupAccess::new(cell.denial()),
-            check: GroupCheck::default(),
             cells: std::iter::once((id, cell)).collect_map(),
             selection,
             watch: None,
@@ -409,7 +378,6 @@ impl Follows {
         self.stop_merging(id);
         self.reloads.remove(&id);
         let group = self.groups.remove(&id).expect("the caller has found it");
-        self.checks.forget(id, &group.check);
         self.warnings.denied.remove(&id);
         self.by_path.remove(&(group.any_cell().path.clone(), id));
         if let Some(watch) = group.watch {
@@ -424,22 +392,17 @@ impl Follows {
         if let Some(&at) = self.reloads.get(&from) {
             self.reloads.entry(to).or_insert(at);
         }
-        let Group { cells, access, check, selection, .. } =
-            self.remove_group(from, endpoint, routes);
+        let Group { cells, access, selection, .. } = self.remove_group(from, endpoint, routes);
         cost::count(Unit::Change, cells.len());
         let group = self.groups.get_mut(&to).expect("a removed group is no merge target");
         debug_assert_eq!(group.selection, selection, "the groups follow different znodes");
-        group.check.merge(&check);
         group.access.reload_deadline = group.access.reload_deadline.or(access.reload_deadline);
         let feed = group.feed.as_ref().expect("it has recorded a transaction");
         for (id, cell) in cells {
             // Both groups are at the same transaction, so the cell needs no new snapshot.
             cell.join(feed, None);
             cell.set_denial(group.access.denial.clone());
-            cell.set_has_reports(group.access.detection == Detection::Reports);
-            // The call that has created the cell may still wait for a check of the removed group.
-            // The answer to that check will be ignored, so the call is completed here.
-            cell.set_loaded(Ok(()));
+            cell.set_has_reports(group.access.has_reports);
             self.group_of.insert(id, to);
             group.cells.insert(id, cell);
         }

@@ -79,9 +79,6 @@ pub(crate) enum Waiter {
     Queued(QueuedWrite),
     /// The followers that wait for a linearizable read, which shows that the tree is current.
     Barrier,
-    /// The periodic read by which the group of followers with this id finds the changes that an ACL
-    /// has hidden from its watch, if its member does not report them.
-    Check(u64),
     /// A call that opens a session.
     Opened(Promise<Session>, Secret, Identities),
     /// A call that attaches a session.
@@ -342,11 +339,7 @@ impl Waiter {
         let replacement = match self {
             // A write queue and a connection have their own deadlines. Runners and followers wait
             // for as long as it takes.
-            Self::Queued(_)
-            | Self::Runner(..)
-            | Self::Connection(..)
-            | Self::Barrier
-            | Self::Check(_) => return,
+            Self::Queued(_) | Self::Runner(..) | Self::Connection(..) | Self::Barrier => return,
             // The waiter keeps its kind, because a stopping host still waits for the session to
             // close.
             Self::Closed(_) => Self::Closed(Promise::default()),
@@ -375,7 +368,7 @@ impl Waiter {
             Self::Closed(promise) => promise.fail(failure),
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.fail(failure),
             Self::Watch(_, promise) => promise.fail(failure),
-            Self::Runner(..) | Self::Connection(..) | Self::Barrier | Self::Check(_) => {}
+            Self::Runner(..) | Self::Connection(..) | Self::Barrier => {}
         }
     }
 

@@ -174,7 +174,6 @@ impl LinkLoop {
                 self.dispatcher.content(watch, zxid, nodes)
             }
             LinkEvent::Access(watch, access) => self.dispatcher.route_access(watch, access),
-            LinkEvent::AccessUnreported(watch) => self.dispatcher.access_unreported(watch),
             // The watch could not be registered.
             LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
             // A member has no room for an established watch, and the link looks for another.

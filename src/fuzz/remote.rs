@@ -30,17 +30,10 @@ fn read(frame: Bytes) -> Reading {
     Reading::new(frame.len(), move || ClientMessage::all(frame).for_each(drop))
 }
 
-/// Returns every message of protocol version 1, and the additions of each later version.
+/// Returns a sample of every message of the protocol.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     // Each line has a name, and a message in hexadecimal.
-    let versions = [
-        include_str!("../remote/protocol/version_1.txt"),
-        include_str!("../remote/protocol/version_3.txt"),
-        include_str!("../remote/protocol/version_4.txt"),
-        include_str!("../remote/protocol/version_5.txt"),
-        include_str!("../remote/protocol/version_6.txt"),
-    ];
-    let lines = versions.into_iter().flat_map(str::lines);
+    let lines = include_str!("../remote/protocol/version_6.txt").lines();
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()

@@ -27,8 +27,8 @@ pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
 pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use password::Password;
 pub(crate) use protocol::{
-    ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
-    TrafficClass, ZnodeEntry,
+    ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
+    ServerMessage, ServerPayload, TrafficClass, ZnodeEntry,
 };
 pub(crate) use server::{
     CLIENT_SILENCE_MAX, ConnectionBacklog, ConnectionEvent, Outgoing, RemoteQueue,

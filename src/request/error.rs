@@ -146,8 +146,7 @@ pub enum SubmitError {
     /// The requested limits are invalid.
     #[error(transparent)]
     Limits(#[from] ConfigError),
-    /// The request requires a later release than the one whose rules are active in the cluster, or
-    /// than the one that a remote client's member runs.
+    /// The request requires a later release than the one whose rules are active in the cluster.
     /// [Finish the upgrade](crate::manual::upgrading#finishing-an-upgrade).
     #[error(
         "the request needs the rules of release {needed}, which are not active yet{}",
@@ -157,8 +156,7 @@ pub enum SubmitError {
         /// The required release.
         needed: Release,
         /// The members that run an earlier release or have not reported theirs. If this is empty,
-        /// call [`Client::finish_upgrade`](crate::client::Client::finish_upgrade). It is also empty
-        /// if a remote client's member runs an earlier release; upgrade that member first.
+        /// call [`Client::finish_upgrade`](crate::client::Client::finish_upgrade).
         held_back_by: BTreeSet<NodeId>,
     },
     /// The operation is available only to clients in the member's own process, not to remote
@@ -199,6 +197,17 @@ pub enum SubmitError {
     /// The node has stopped. Its status gives the reason and the remedy.
     #[error("the node has stopped: {0}")]
     Ended(String),
+    /// Every member that a remote client knows runs a release before 0.9. Upgrade the members to
+    /// 0.9 first. The client keeps dialing them, and works as soon as one of them is upgraded.
+    #[error(
+        "the member is too old: it has version {version} of the client protocol, and this client \
+         needs version 6 (release 0.9) or later; upgrade the members to 0.9 first"
+    )]
+    #[non_exhaustive]
+    MemberTooOld {
+        /// The protocol version of the member that was tried last.
+        version: u32,
+    },
 }
 
 /// The way in which a caller must handle a [`SubmitError`].
@@ -242,6 +251,7 @@ impl SubmitError {
             | Self::Compacted { .. }
             | Self::Limits(_)
             | Self::NeedsRelease { .. }
+            | Self::MemberTooOld { .. }
             | Self::NotHere { .. }
             | Self::FoundersVote
             | Self::Refused { .. }

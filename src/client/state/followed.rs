@@ -45,9 +45,8 @@ pub(crate) struct FollowedCell {
     pub(crate) path: Path,
     pub(crate) scope: Scope,
     pub(crate) freshness: Freshness,
-    /// Whether the application has created the follower. The host then warns of a denial, and
-    /// checks for hidden changes if the member does not report them. A recipe does both as it needs
-    /// to.
+    /// Whether the application has created the follower. The host then warns of a denial. A recipe
+    /// decides itself what a denial means.
     pub(crate) is_of_application: bool,
     /// Notified when the version advances past the one that [`version`](Self::version) last
     /// returned, and when the denial or [`has_reports`](Self::has_reports) changes.
@@ -332,7 +331,7 @@ impl FollowedCell {
     }
 
     /// Returns whether a member reports the changes that an ACL hides from this cell. None does
-    /// while the cell has no watch, or if the member runs a release before 0.9.
+    /// while the cell has no watch.
     pub(crate) fn has_reports(&self) -> bool {
         self.state.lock().has_reports
     }

@@ -64,14 +64,7 @@ impl Dispatcher {
     /// Loads the initial content of a followed path.
     pub(crate) fn content(&mut self, watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry>) {
         if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
-            self.follows.load_znodes(group, zxid, nodes, self.now);
-        }
-    }
-
-    /// Tells a follower that its member does not report what ACLs hide from it.
-    pub(crate) fn access_unreported(&mut self, watch: WatchId) {
-        if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
-            self.follows.access_unreported(group, self.now);
+            self.follows.load_znodes(group, zxid, nodes);
         }
     }
 
@@ -89,11 +82,10 @@ impl Dispatcher {
         }
         let unread = self.report_gap(&waiter, write);
         match waiter {
-            // `Barrier` and `Check` are reads on behalf of followers.
+            // A barrier is a read on behalf of followers.
             Waiter::Barrier => {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }
-            Waiter::Check(group) => self.follows.check_done(group, None, self.now),
             Waiter::Runner(id, kind) => self.runners.refused(id, kind, error),
             Waiter::Connection(client, number) => {
                 self.routes.route(client, Routed::Refused(number, error));

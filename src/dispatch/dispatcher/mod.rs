@@ -421,12 +421,11 @@ impl Dispatcher {
         let wakers = &mut self.wakers;
         match waiter {
             // Followers wait for a `Barrier`, a linearizable read, to know that the tree is
-            // current. A `Check` is a group's periodic read for changes that an ACL has hidden.
+            // current.
             Waiter::Barrier => {
                 let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
             }
-            Waiter::Check(group) => self.follows.check_done(group, Some(output), self.now),
             Waiter::Queued(write) => write.respond(written(Ok(output)), wakers),
             // The caller is woken later, by `wake`, with the rest of the batch.
             Waiter::Reply(reply) => reply.fill_quietly(Ok(output), wakers),

@@ -139,7 +139,7 @@ impl Dispatcher {
                 // The first notification after a snapshot shows that the watch has caught up. The
                 // watch of a follower starts with `u32::MAX` credit, and `route_events` returns the
                 // credit for its events, so it can spare the one that a notification costs.
-                self.follows.set_in_sync(group, endpoint, &mut self.routes);
+                self.follows.set_in_sync(group);
             }
             // The notification has cost one credit. If that were not returned, the watch of a
             // contender would run out, and never report that its predecessor has left.

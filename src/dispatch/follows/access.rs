@@ -13,22 +13,12 @@ use crate::{
     request::{Access, RequestError},
 };
 
-/// The way in which a group learns of hidden changes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Detection {
-    /// No member has confirmed a watch of the group since its start, or since a failed load.
-    #[default]
-    None,
-    /// The member reports them.
-    Reports,
-    /// The member runs a release before 0.9, so periodic reads must find them (`checks`).
-    Checks,
-}
-
 /// A group's knowledge of what is hidden from it.
 #[derive(Default)]
 pub(super) struct GroupAccess {
-    pub(super) detection: Detection,
+    /// Whether a member reports the hidden changes. None does from the start of the group, or from
+    /// a failed load, until a member has confirmed a watch.
+    pub(super) has_reports: bool,
     /// The error with which an ACL or a limit denies following the path. Each cell has a copy.
     pub(super) denial: Option<Error>,
     /// The latest time for the reload, while the group is outdated.
@@ -50,7 +40,7 @@ impl Follows {
     /// Handles a member's report for the group `id`.
     pub(in crate::dispatch) fn access_reported(&mut self, id: u64, access: Access, now: Duration) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let previous = group.set_detection(Detection::Reports);
+        group.set_has_reports(true);
         let cell = group.any_cell();
         if access == Access::Denied {
             let denial = OpError::NoAuth { path: cell.path.clone(), right: Rights::READ };
@@ -59,23 +49,11 @@ impl Follows {
 
         // The member says nothing of the znodes below a path while that is unreadable.
         let ends_denial = group.access.denial.is_some() && cell.scope != Scope::Value;
-        // The previous member may have hidden a deletion since the last check.
-        let ends_checks = previous == Detection::Checks;
         let is_inexact = access == Access::Shrunk && cell.scope == Scope::Mirror;
-        if access == Access::Outdated || ends_denial || ends_checks || is_inexact {
+        if access == Access::Outdated || ends_denial || is_inexact {
             self.set_outdated(id, now);
         }
         self.set_denial(id, None, now);
-    }
-
-    /// Records that the watch of the group `id` is on a member that makes no reports.
-    pub(in crate::dispatch) fn access_unreported(&mut self, id: u64, now: Duration) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        let previous = group.set_detection(Detection::Checks);
-        // The checks count the znodes from a snapshot on, and are scheduled by its arrival.
-        if previous == Detection::Reports && group.any_cell().is_of_application {
-            self.set_outdated(id, now);
-        }
     }
 
     /// Schedules the reload of a group that has missed a change.
@@ -108,7 +86,7 @@ impl Follows {
     }
 
     /// Replaces the denial of the group `id`.
-    pub(super) fn set_denial(&mut self, id: u64, denial: Option<Error>, now: Duration) {
+    fn set_denial(&mut self, id: u64, denial: Option<Error>, now: Duration) {
         let group = &self.groups[&id];
         if group.any_cell().scope == Scope::Mirror {
             match (&group.access.denial, &denial) {
@@ -180,14 +158,13 @@ impl Group {
             && (self.access.reload_deadline.is_some() || self.access.denial.is_some())
     }
 
-    /// Replaces the way of detection, and returns the previous one.
-    pub(super) fn set_detection(&mut self, detection: Detection) -> Detection {
-        if self.access.detection != detection {
+    /// Records whether a member reports the hidden changes, and tells the cells.
+    pub(super) fn set_has_reports(&mut self, has_reports: bool) {
+        if mem::replace(&mut self.access.has_reports, has_reports) != has_reports {
             for cell in self.cells.values() {
-                cell.set_has_reports(detection == Detection::Reports);
+                cell.set_has_reports(has_reports);
             }
         }
-        mem::replace(&mut self.access.detection, detection)
     }
 }
 

@@ -30,14 +30,14 @@ impl Pair {
             pair.follows.add_group(Arc::new(cell));
             pair.follows.arm(id, &mut pair.link, &mut pair.routes);
             pair.load(id, 1);
-            pair.follows.set_in_sync(id, &mut pair.link, &mut pair.routes);
+            pair.follows.set_in_sync(id);
         }
         pair
     }
 
     /// Gives follower `id` an empty snapshot at `zxid`.
     fn load(&mut self, id: u64, zxid: u64) {
-        self.follows.load_znodes(id, Zxid::new(zxid), Vec::new(), Duration::ZERO);
+        self.follows.load_znodes(id, Zxid::new(zxid), Vec::new());
     }
 
     /// Lets the watch of follower `id` deliver the transaction `zxid`.
@@ -86,7 +86,7 @@ fn a_watch_that_has_ended_is_not_shared_until_its_successor_has_caught_up() {
     assert_eq!(pair.follows.groups.len(), 2);
     pair.load(1, 3);
     assert!(!pair.merges_at(4));
-    pair.follows.set_in_sync(1, &mut pair.link, &mut pair.routes);
+    pair.follows.set_in_sync(1);
     assert!(pair.merges_at(5));
 }
 

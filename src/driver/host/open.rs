@@ -119,7 +119,8 @@ impl Host {
         let id = config.id();
         // The server numbers the connections of remote clients from the boot's random nonce, so
         // that it does not repeat the numbers of an earlier boot.
-        let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
+        let bytes_max = config.frame_bytes_max.unwrap_or(usize::MAX);
+        let server = Server::new(bytes_max, restored.boot.nonce, config.logger.clone());
         let (healing, mut node) = if heals {
             let (healing, node) = Healing::open(config, restored)?;
             (Some(healing), node)

@@ -13,6 +13,7 @@ mod route;
 use std::{mem, time::Duration};
 
 use parking_lot::Mutex;
+use slog::Logger;
 
 use self::{channels::Channels, gateways::Gateways, remote::RemoteServer};
 pub(super) use self::{channels::ClientPacket, route::Route};
@@ -35,17 +36,19 @@ pub(super) struct Server {
     remote: RemoteServer,
     /// The connections of the remote clients that use the host's own transport instead of TCP.
     channels: Channels,
+    logger: Logger,
 }
 
 impl Server {
     /// Creates the server. `bytes_max` is the size limit for a message on the host's transport.
     /// `nonce` must differ between boots, so that a connection on that transport is not mistaken
     /// for one of an earlier boot.
-    pub(super) fn new(bytes_max: usize, nonce: u64) -> Self {
+    pub(super) fn new(bytes_max: usize, nonce: u64, logger: Logger) -> Self {
         Self {
             gateways: Gateways::default(),
             remote: RemoteServer::default(),
             channels: Channels::new(bytes_max, nonce),
+            logger,
         }
     }
 
@@ -118,7 +121,7 @@ impl Server {
                 ClientProtocol::Gateway => {
                     self.gateways.receive(id, routed, node, &mut dispatcher.routes)
                 }
-                ClientProtocol::Remote => self.remote.receive(id, routed, node),
+                ClientProtocol::Remote => self.remote.receive(id, routed),
             }
         }
     }
@@ -130,6 +133,7 @@ impl Server {
         }
         self.gateways.tick(node);
         self.remote.tick(node, now);
+        self.remote.log_refusals(&self.logger, now);
     }
 
     /// Submits the requests that wait for capacity. Returns whether there were any.

@@ -8,11 +8,10 @@ use super::*;
 use crate::{
     Identities, Limits, Secret, SessionId,
     client::{GatewayRequest, call::Call},
-    op::EventKind,
     remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
     request::{
-        AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Read, ReadOp,
-        ReadOutcome, Request, Seq, Watch, WatchEnd,
+        AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Detach, Read, ReadOp,
+        ReadOutcome, Request, Seq, SubmitError, Watch,
     },
 };
 
@@ -59,7 +58,9 @@ impl Server {
     }
 
     fn connect(&mut self, connection: u64) -> Vec<ServerPayload> {
-        self.deliver(vec![(connection, ConnectionEvent::Connected(Identities::none()))]);
+        let connected = ConnectionEvent::Connected(Identities::none());
+        let window = message(ClientPayload::ReceiveWindowEnd(u64::MAX));
+        self.deliver(vec![(connection, connected), (connection, window)]);
         self.take(connection)
     }
 
@@ -135,17 +136,10 @@ fn delete(claim: &Claim) -> Op {
     Op::Delete { path: claim.path.clone(), version: None }
 }
 
-/// Returns the request for a watch. `content` is whether it begins with its znodes, and `is_claim`
-/// whether it stands for a claim.
-fn watch(watch: Watch, content: bool, is_claim: bool) -> ClientPayload {
-    ClientPayload::Watch {
-        watch,
-        content,
-        in_parts: false,
-        is_claim,
-        takes_edits: false,
-        takes_reports: false,
-    }
+/// Returns the request for a watch on the whole tree that begins with its znodes.
+fn watch_with_content() -> ClientPayload {
+    let watch = Watch::of(Filter::Subtree(Path::root()), 9);
+    ClientPayload::Watch { watch, content: true, takes_edits: false, takes_reports: true }
 }
 
 fn keep_alive(session: SessionId) -> ClientPayload {
@@ -169,40 +163,81 @@ fn the_removal_of_a_claim_is_reported_to_its_owner_while_it_is_tracked() {
     assert_eq!(server.ask(OWNER, track(&second)), checked(ClaimStatus::Removed));
 }
 
+/// Asserts that `messages` fail a request with the remedy, and make the client leave.
+#[track_caller]
+fn assert_refused_as_too_old(messages: &[ServerPayload]) {
+    let [ServerPayload::Refused(SubmitError::Refused { why }), ServerPayload::State(state)] =
+        messages
+    else {
+        panic!("{messages:?}")
+    };
+    assert!(why.contains("upgrade the client to 0.9 or later"), "{why}");
+    assert_eq!((state.refusal.as_ref(), state.has_leader), (Some(why), false));
+}
+
 #[test]
-fn a_client_of_release_0_5_gets_the_messages_of_a_watch_for_its_claim() {
-    use ServerPayload::{Armed, Events, Progress, Refused, WatchEnded};
+fn a_client_with_an_obsolete_watch_must_give_up_its_session_and_gets_no_renewal() {
     let mut server = Server::connected(|config| config);
-    let [first, second] = server.claims();
-    let track = |claim: &Claim| {
-        let caller = Caller::Session(claim.session);
-        let of_znode = Watch::of(Filter::Node(claim.path.clone()), 1);
-        watch(Watch { caller, from: Some(claim.as_of), ..of_znode }, false, true)
-    };
-    let is_deletion = |messages: &[ServerPayload]| match messages {
-        [Events { events, .. }, WatchEnded(WatchEnd::Fired)] => events
-            .iter()
-            .map(|event| (event.kind, &event.path))
-            .eq([(EventKind::Deleted, &first.path)]),
-        _ => false,
-    };
-    assert!(matches!(server.ask(OTHER, track(&first))[..], [Refused(_)]));
-    assert!(matches!(server.ask(OWNER, track(&first))[..], [Armed { .. }]));
-    // A request for progress is answered only while the connection has a watch.
-    assert!(matches!(server.ask(OWNER, ClientPayload::Progress)[..], [Progress(_)]));
-    assert!(is_deletion(&server.write(delete(&first))));
-    assert_eq!(server.ask(OWNER, ClientPayload::Progress), []);
+    let [Claim { session, path, .. }, _] = server.claims();
+    // This keep-alive commits only after the refusal.
+    let events = [keep_alive(session), ClientPayload::ObsoleteWatch, keep_alive(session)];
+    server.deliver(events.map(|what| (OWNER, message(what))).into());
+    let messages = server.wait(OWNER, 1_000);
+    assert_eq!(messages[0], ServerPayload::Detached { session, epoch: 1, cause: Detach::Moved });
+    assert_refused_as_too_old(&messages[1..]);
 
-    // A claim that is already gone is reported as a watch that fires at once.
-    let messages = server.ask(OWNER, track(&first));
-    assert!(matches!(messages[0], Armed { .. }) && is_deletion(&messages[1..]), "{messages:?}");
+    // The client may not have got those messages, so its claims must last until they expire.
+    let exists = |server: &mut Server| {
+        let read = server.sole.client(1).exists(&path, Consistency::Linearizable);
+        server.sole.wait(read).expect("a leader").is_some()
+    };
+    assert!(exists(&mut server));
+    server.sole.run(TTL);
+    assert!(!exists(&mut server));
+}
 
-    server.ask(OWNER, track(&second));
-    let identities = Identities::none();
-    // The watch ends when another connection takes the session.
-    let attach = Request::Attach { session: second.session, secret: SECRET, epoch: 2, identities };
-    server.deliver(vec![(OTHER, message(ClientPayload::Request(attach)))]);
-    assert!(server.take(OWNER).contains(&WatchEnded(WatchEnd::Detached)));
+#[test]
+fn a_client_without_a_receive_window_cannot_open_or_renew_a_session() {
+    let mut server = Server::connected(|config| config);
+    let session = server.open_session(TTL);
+    let identities = Identities::none;
+    for request in [
+        Request::OpenSession { secret: SECRET, ttl: TTL, identities: identities() },
+        Request::Attach { session, secret: SECRET, epoch: 2, identities: identities() },
+    ] {
+        server.deliver(vec![(3, ConnectionEvent::Connected(identities()))]);
+        server.take(3);
+        // A supported client also has no window while it asks a member without a leader for this.
+        let status = server.ask(3, ClientPayload::Admin(AdminRequest::Status));
+        assert!(matches!(status[..], [ServerPayload::Chunk { .. }]), "{status:?}");
+        assert_refused_as_too_old(&server.ask(3, ClientPayload::Request(request)));
+    }
+    server.deliver(vec![(OWNER, message(keep_alive(session)))]);
+    assert_eq!(server.wait(OWNER, 600), [ServerPayload::Renewed]);
+}
+
+#[test]
+fn the_refusals_of_old_clients_are_logged_with_the_remedy_once_a_minute() {
+    let log = testkit::log::LogCapture::default();
+    let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).logger(log.logger());
+    let mut server = Server::on(Testbed::of_one(config, |builder| builder));
+    for connection in 1..=4 {
+        server.connect(connection);
+        server.deliver(vec![(connection, ConnectionEvent::Address(format!("old:{connection}")))]);
+        server.ask(connection, ClientPayload::ObsoleteWatch);
+        server.wait(connection, 200);
+    }
+    let mut warnings = Vec::new();
+    for (millis, expected) in [(50_000, 1), (11_000, 2), (61_000, 2)] {
+        server.wait(OWNER, millis);
+        warnings.extend(log.take_warnings().into_iter().filter(|line| line.contains("client")));
+        assert_eq!(warnings.len(), expected, "{warnings:?}");
+    }
+    for (warning, (address, count)) in warnings.iter().zip([("old:1", 1), ("old:4", 3)]) {
+        for part in ["upgrade it to 0.9 or later", address, &format!("refusals={count}")] {
+            assert!(warning.contains(part), "{warning}");
+        }
+    }
 }
 
 #[test]
@@ -261,13 +296,12 @@ fn only_the_client_of_a_scan_can_end_it() {
 
 #[test]
 fn the_initial_content_of_a_watch_comes_in_chunks_and_before_any_event() {
-    use ServerPayload::{Armed, Content, Events};
+    use ServerPayload::{Access, Armed, Content, Events};
     let mut server = Server::connected(|config| config);
     // A chunk has about 256 KiB.
     server.write(Txn::all([put("/a", 300_000), put("/b", 0)]));
-    let messages =
-        server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
-    assert!(matches!(messages[..], [Armed { .. }, Content { last: false, .. }]));
+    let messages = server.ask(OWNER, watch_with_content());
+    assert!(matches!(messages[..], [Armed { .. }, Access(_), Content { last: false, .. }]));
     assert_eq!(server.write(put("/c", 0)), []);
     let messages = server.ask(OWNER, ClientPayload::More);
     assert!(matches!(messages[..], [Content { last: true, .. }, Events { .. }]), "{messages:?}");
@@ -288,7 +322,7 @@ fn the_load_report_describes_each_client_and_has_a_bounded_number_of_names() {
     server.write(put("/a", 1_000));
     let read = server.sole.client(1).get(&path("/a"), Consistency::Linearizable);
     server.sole.wait(read).expect("it exists");
-    server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
+    server.ask(OWNER, watch_with_content());
     let mut events = vec![(OWNER, ConnectionEvent::Address("worker:1".to_owned()))];
     // The report has names only for the 1,024 busiest clients, a few of which have none.
     for connection in 10..1_100 {

@@ -98,6 +98,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         | SubmitError::Refused { .. }
         | SubmitError::Reserved { .. }
         | SubmitError::Unreachable { .. }
+        | SubmitError::MemberTooOld { .. }
         | SubmitError::Ended(_)
         | SubmitError::Membership(_)
         | SubmitError::Misuse(_)

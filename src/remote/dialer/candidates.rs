@@ -40,6 +40,8 @@ pub(super) enum DialFailure {
     Declined,
     /// The member has accepted the connection, and then failed to serve the client.
     Abandoned,
+    /// The member's version of the protocol is too old for this client.
+    TooOld,
 }
 
 impl CandidateAddresses {
@@ -109,7 +111,7 @@ impl CandidateAddresses {
         // together do not retry together.
         let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
         candidate.retry_at = now.saturating_add(backoff);
-        if failure == DialFailure::Abandoned {
+        if matches!(failure, DialFailure::Abandoned | DialFailure::TooOld) {
             candidate.avoided_until = now.saturating_add(AVOIDANCE);
         }
         candidate.is_dialed = false;
@@ -128,6 +130,16 @@ impl CandidateAddresses {
     /// Returns whether the application has given `address`.
     pub(super) fn is_given(&self, address: &str) -> bool {
         self.0.get(address).is_some_and(|candidate| candidate.is_given)
+    }
+
+    /// Returns whether the last dial of `address` has found a member that is too old.
+    pub(super) fn is_too_old(&self, address: &str) -> bool {
+        self.0.get(address).is_some_and(CandidateAddress::is_too_old)
+    }
+
+    /// Returns whether that holds for every address.
+    pub(super) fn are_all_too_old(&self) -> bool {
+        self.0.values().all(CandidateAddress::is_too_old)
     }
 
     /// Returns the earliest time at which an address is due.
@@ -204,6 +216,10 @@ impl CandidateAddress {
         (!self.is_preferred(), self.failures)
     }
 
+    fn is_too_old(&self) -> bool {
+        matches!(self.failure, Some((DialFailure::TooOld, _)))
+    }
+
     /// Returns whether the address is untried, or has a member that may serve after an election.
     fn may_serve(&self) -> bool {
         matches!(self.failure, None | Some((DialFailure::Declined, _)))
@@ -213,9 +229,9 @@ impl CandidateAddress {
 /// The backoff after the first failure of an address, and the limit of its doubling.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The time for which an address is avoided after `DialFailure::Abandoned`. It covers an election
-/// or a distant handshake. It is limited because the other members may go on declining the client,
-/// while the avoided one has recovered.
+/// The time for which an address is avoided after `DialFailure::Abandoned` or `TooOld`. It covers
+/// an election or a distant handshake. It is limited because the other members may go on declining
+/// the client, while the avoided one has recovered.
 const AVOIDANCE: Duration = Duration::from_secs(2);
 /// The number of sockets that may be open to preferred addresses, and also to the others.
 const DIALS_MAX: usize = 32;

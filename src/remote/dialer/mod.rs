@@ -22,7 +22,7 @@ use slog::{Logger, debug, info, warn};
 use self::candidates::{CandidateAddresses, DialFailure};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
-use crate::{collections::SmallMap, mutant::Mutant, remote::Link};
+use crate::{collections::SmallMap, mutant::Mutant, remote::Link, request::SubmitError};
 
 /// The search for a member that serves a link.
 pub(crate) struct Dialer {
@@ -210,9 +210,8 @@ impl Dialer {
             if self.was_declined_at_once { self.dial_time / 2 * 3 } else { Duration::ZERO };
         let mut until = opened_at.saturating_add(stagger.max(STAGGER));
         // If no dial has succeeded for a while, most of the known addresses are likely to be out of
-        // date, so the remaining ones are dialed in quick succession. Members before 0.4 list
-        // departed learners, and do not mark the voters, so many silent addresses may precede one
-        // that answers.
+        // date, so the remaining ones are dialed in quick succession. Many silent addresses may
+        // precede one that answers.
         if let Some(since) = self.dialing_since {
             let hurry_after = (2 * self.dial_time).clamp(HURRY_AFTER_MIN, HURRY_AFTER_MAX);
             until = until.min(since.saturating_add(hurry_after));
@@ -230,12 +229,31 @@ impl Dialer {
         link.set_has_choice(self.candidates.len() > 1);
         let Some(current) = self.current else { return };
         if let Some(why) = link.reason_to_leave().map(str::to_owned) {
-            let failure =
-                if link.was_turned_away() { DialFailure::Declined } else { DialFailure::Abandoned };
-            self.end_connection(failure, why, link, now);
+            if let Some(version) = link.unsupported_version() {
+                self.leave_old_member(current, version, link, now);
+            } else if link.was_turned_away() {
+                self.end_connection(DialFailure::Declined, why, link, now);
+            } else {
+                self.end_connection(DialFailure::Abandoned, why, link, now);
+            }
             self.actions.push_back(DialAction::Close(current));
         } else if !self.is_settled && link.has_accepted_member() {
             self.settle(current, link);
+        }
+    }
+
+    /// Ends the connection to a member whose `version` of the protocol is too old. If all members
+    /// are, the waiting calls fail now, because they would only time out.
+    fn leave_old_member(&mut self, id: SocketId, version: u32, link: &mut Link, now: Duration) {
+        let error = SubmitError::MemberTooOld { version };
+        let address = &self.sockets[&id].address;
+        // The address is dialed again and again, so only the first of these failures is logged.
+        if !self.candidates.is_too_old(address) {
+            warn!(self.logger, "{error}"; "address" => address);
+        }
+        self.end_connection(DialFailure::TooOld, error.to_string(), link, now);
+        if self.candidates.are_all_too_old() {
+            link.refuse_waiting_calls(&error);
         }
     }
 

@@ -26,6 +26,8 @@ enum Behavior {
     Serves(u64),
     /// The same, without a leader.
     Leaderless(u64),
+    /// Completes the handshake at once, and reports a version that is too old, and the voter `b`.
+    TooOld,
     /// Completes the handshake, and then says nothing.
     Hangs,
     /// Refuses the connection at once.
@@ -96,6 +98,10 @@ impl Scene {
             voters,
             ..MemberState::default()
         };
+        self.tell(state);
+    }
+
+    fn tell(&mut self, state: MemberState) {
         let mut frame = BytesMut::new();
         // The number 0 marks a message that answers no request.
         ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
@@ -146,7 +152,7 @@ impl Scene {
                         Duration::from_millis(millis)
                     }
                     Behavior::Silent => HANDSHAKE_TIMEOUT,
-                    Behavior::Hangs | Behavior::Refuses => Duration::ZERO,
+                    Behavior::Hangs | Behavior::Refuses | Behavior::TooOld => Duration::ZERO,
                 };
                 self.dialed.push(address.clone());
                 self.dials.insert(socket, (address, self.now + time));
@@ -155,6 +161,14 @@ impl Scene {
                 assert_eq!(self.current.replace(socket), None);
                 match self.behavior(&self.established[&socket]) {
                     Behavior::Hangs => {}
+                    Behavior::TooOld => self.tell(MemberState {
+                        lineage: Lineage::from_bytes([1; 16]),
+                        has_leader: true,
+                        version: 5,
+                        addresses: vec!["b".to_owned()],
+                        voters: 1,
+                        ..MemberState::default()
+                    }),
                     behavior => self.report(matches!(behavior, Behavior::Serves(_)), Vec::new(), 0),
                 }
             }
@@ -221,7 +235,6 @@ fn a_silent_voter_costs_one_stagger() {
     }
 }
 
-/// Members before release 0.4 list departed learners, and do not say which members are voters.
 #[test]
 fn a_member_is_found_among_many_silent_addresses() {
     for seed in SEEDS {
@@ -362,6 +375,45 @@ fn no_more_addresses_are_learned_beyond_a_limit_but_the_known_ones_are_updated()
     // That address is now known as a voter's, so it is dialed first. It has had 0 failures. The
     // argument 0.0 is the random number that chooses among equally good addresses.
     assert_eq!(candidates.dial(Duration::ZERO, 0.0), Some(("member-500".to_owned(), 0)));
+}
+
+#[test]
+fn a_member_that_is_too_old_leads_the_client_to_an_upgraded_one() {
+    for seed in SEEDS {
+        let mut scene = Scene::new(seed, &["a"]);
+        scene.set("a", Behavior::TooOld);
+        scene.link.admin_request(AdminRequest::Status);
+        // The other member is restarting, so the request must wait for it.
+        scene.set("b", Behavior::Refuses);
+        scene.run(Duration::from_secs(3));
+        assert!(!scene.link.is_up());
+        scene.set("b", Behavior::Serves(100));
+        assert!(scene.time_to_connect() <= 1_500);
+        assert_eq!(scene.link.next_event(), None);
+    }
+}
+
+#[test]
+fn calls_fail_promptly_while_all_members_are_too_old_and_work_after_an_upgrade() {
+    for seed in SEEDS {
+        let mut scene = Scene::new(seed, &["a"]);
+        let log = testkit::log::LogCapture::default();
+        scene.dialer.set_logger(log.logger());
+        scene.set("a", Behavior::TooOld);
+        scene.set("b", Behavior::TooOld);
+        // A later call waits for the backoff of the next dial.
+        for _ in 0..10 {
+            let ticket = scene.link.admin_request(AdminRequest::Status);
+            scene.run(Duration::from_millis(1_500));
+            let error = SubmitError::MemberTooOld { version: 5 };
+            assert_eq!(scene.link.next_event(), Some(LinkEvent::Refused(ticket, error)));
+        }
+        assert!(scene.dialed.len() < 60, "{} dials in 15 s", scene.dialed.len());
+        assert_eq!(log.take_warnings().len(), 2, "one for each address");
+
+        scene.set("b", Behavior::Serves(1));
+        assert!(scene.time_to_connect() <= 3_000);
+    }
 }
 
 #[test]

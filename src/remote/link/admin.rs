@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 use super::{ConnectionState, Link, LinkEvent};
 use crate::{
-    release::Release,
     remote::{ClientMessage, ClientPayload, ServerPayload},
     request::{AdminRequest, RequestError, SubmitError, Ticket},
 };
@@ -67,7 +66,6 @@ impl Link {
 
     /// Sends the unsent requests that the connected member can answer.
     pub(super) fn send_admin_requests(&mut self) {
-        let mut unsupported = Vec::new();
         for (&number, request) in &mut self.admin_requests {
             if request.is_sent {
                 continue;
@@ -79,29 +77,10 @@ impl Link {
                 }
                 _ => false,
             };
-            if !request.is_sent {
-                continue;
+            if request.is_sent {
+                let what = ClientPayload::Admin(request.kind);
+                self.outbox.push_back(ClientMessage { number, what });
             }
-            // An older member could not decode the request, and would close the connection.
-            match request.kind {
-                AdminRequest::TransferLeader(_) if self.member_version < TRANSFER_VERSION => {
-                    unsupported.push((number, Release::V0_3));
-                }
-                AdminRequest::Loads if self.member_version < LOADS_VERSION => {
-                    unsupported.push((number, Release::V0_5));
-                }
-                kind => {
-                    self.outbox
-                        .push_back(ClientMessage { number, what: ClientPayload::Admin(kind) });
-                }
-            }
-        }
-
-        for (number, needed) in unsupported {
-            // `held_back_by` would list the members that run an earlier release, which a client
-            // does not know.
-            let error = SubmitError::NeedsRelease { needed, held_back_by: [].into() };
-            self.refuse_admin_request(number, error);
         }
     }
 
@@ -121,6 +100,13 @@ impl Link {
             }
             ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
             _ => self.leave("it sent an unexpected response"),
+        }
+    }
+
+    /// Fails all pending admin requests.
+    pub(super) fn refuse_admin_requests(&mut self, error: &SubmitError) {
+        for number in Vec::from_iter(self.admin_requests.keys().copied()) {
+            self.refuse_admin_request(number, error.clone());
         }
     }
 
@@ -179,8 +165,3 @@ impl Link {
         }
     }
 }
-
-/// The first version of the protocol in which a client can request a leadership transfer.
-const TRANSFER_VERSION: u32 = 2;
-/// The first version of the protocol in which a member reports the load of its clients.
-const LOADS_VERSION: u32 = 4;

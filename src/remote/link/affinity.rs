@@ -24,8 +24,6 @@ pub(super) enum Affinity {
 pub(super) enum ForeignMember {
     #[error("it belongs to a cluster with another name")]
     OtherName,
-    #[error("it runs a release before 0.3, which does not report the name of its cluster")]
-    UnknownName,
     #[error(
         "it belongs to another cluster: its lineage {found} does not continue this client's \
          lineage {pinned}; correct the addresses, or restart the client to use that cluster"
@@ -44,11 +42,8 @@ impl Affinity {
     pub(super) fn check(self, member: &MemberState, is_learned: bool) -> Result<(), ForeignMember> {
         match self {
             Self::Any => Ok(()),
-            Self::Named(expected) => match member.cluster {
-                Some(cluster) if cluster == expected => Ok(()),
-                Some(_) => Err(ForeignMember::OtherName),
-                None => Err(ForeignMember::UnknownName),
-            },
+            Self::Named(expected) if member.cluster == Some(expected) => Ok(()),
+            Self::Named(_) => Err(ForeignMember::OtherName),
             Self::Pinned(pinned) => {
                 let found = member.lineage;
                 if found == pinned || found == Lineage::NONE {

@@ -1,12 +1,12 @@
 //! The tracking of claims across failovers (docs/design/claims.md, "Remote clients").
 //!
-//! A claim has an entry among the link's watches, because the link falls back on a watch while its
-//! member is older than release 0.6. The link's number for that entry identifies the claim.
+//! A claim has an entry among the link's watches, with which it shares its numbers, its limit and
+//! its timeout. Like a watch, it ends with its session, or when the cluster is rolled back.
 
 use super::{Link, watches::Purpose};
 use crate::{
     id::SessionId,
-    op::{EventKind, Filter},
+    op::Filter,
     remote::{ClientMessage, ClientPayload},
     request::{Caller, Claim, ClaimStatus, SubmitError, Watch, WatchId},
 };
@@ -14,19 +14,13 @@ use crate::{
 impl Link {
     /// Starts to track a claim. Its status is reported through `claim_updates`.
     pub(super) fn begin_claim(&mut self, claim: Claim) -> Result<WatchId, SubmitError> {
-        let fallback = Watch {
+        // The watch is never requested from a member, so it needs no credit.
+        let entry = Watch {
             caller: Caller::Session(claim.session),
             from: Some(claim.as_of),
-            kinds: vec![EventKind::Deleted],
-            once: true,
-            ..Watch::of(Filter::Node(claim.path.clone()), FALLBACK_CREDIT)
+            ..Watch::of(Filter::Node(claim.path.clone()), 0)
         };
-        self.begin_watch(fallback, Purpose::Claim(claim))
-    }
-
-    /// Returns whether the connected member tracks claims itself.
-    pub(super) fn member_tracks_claims(&self) -> bool {
-        self.member_version >= CLAIM_VERSION
+        self.begin_watch(entry, Purpose::Claim(claim))
     }
 
     /// Asks the member to check and track a claim, as soon as its session is attached.
@@ -44,11 +38,6 @@ impl Link {
     /// Withholds the renewals of a session that was just attached, until its claims are checked.
     /// They may have been removed while no member tracked them.
     pub(super) fn mark_claims_unchecked(&mut self, session: SessionId) {
-        // An older member makes no check to wait for. Only the fallback watch reports a removal
-        // there, which protects less (docs/design/claims.md, "Earlier releases").
-        if !self.member_tracks_claims() {
-            return;
-        }
         for number in self.watches_of(session) {
             let Some(watch) = self.watches.get_mut(&number) else { continue };
             if watch.claim.is_none() {
@@ -109,9 +98,3 @@ impl Link {
         self.unchecked_claims.range((session, 0)..=(session, u64::MAX)).next().is_some()
     }
 }
-
-/// The first version of the protocol in which a member tracks claims.
-const CLAIM_VERSION: u32 = 5;
-/// The credit of the watch that stands in for a claim. That watch reports only one event, but each
-/// of its progress notifications uses credit too, so the credit has some room for those.
-const FALLBACK_CREDIT: u32 = 16;

@@ -11,8 +11,8 @@ use super::{
 use crate::{
     id::{Lineage, Zxid},
     mutant::Mutant,
-    remote::{ClientMessage, ClientPayload, MemberState},
-    request::{Caller, Consistency, Read, ReadOp},
+    remote::{ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION_MIN},
+    request::{Caller, Consistency, Read, ReadOp, SubmitError},
 };
 
 impl Link {
@@ -65,7 +65,12 @@ impl Link {
 
     /// Handles the state that the member reports, and decides whether to use that member.
     pub(super) fn handle_state(&mut self, state: MemberState) {
+        let is_too_old = state.version < PROTOCOL_VERSION_MIN;
         if let Err(foreign) = self.affinity.check(&state, self.is_address_learned) {
+            // The oldest members do not name their cluster, and so only seem to be foreign.
+            if is_too_old && state.cluster.is_none() {
+                return self.leave_old_member(state.version);
+            }
             self.rejection = Some(foreign.to_string());
             self.connection = ConnectionState::Left(CANNOT_SERVE);
             return;
@@ -96,7 +101,11 @@ impl Link {
             });
         }
 
-        self.member_version = state.version;
+        // This follows the addresses, because the other members may have been upgraded already.
+        if is_too_old {
+            return self.leave_old_member(state.version);
+        }
+
         let has_usable_data = has_history && self.rejection.is_none();
         if !(state.has_leader && has_usable_data) {
             // `allows_stale_images` is whether a member without a leader may provide an image.
@@ -113,6 +122,13 @@ impl Link {
             // its state.
             self.resume(state.zxid);
         }
+    }
+
+    /// Leaves a member whose `version` of the protocol is too old, without sending it anything.
+    fn leave_old_member(&mut self, version: u32) {
+        self.unsupported_version = Some(version);
+        self.rejection = Some(SubmitError::MemberTooOld { version }.to_string());
+        self.connection = ConnectionState::Left(CANNOT_SERVE);
     }
 
     /// Accepts only members of `lineage` and its successors from now on.
@@ -177,6 +193,7 @@ impl Link {
     /// usable. `zxid` is the last transaction that this member has applied.
     fn resume(&mut self, zxid: Zxid) {
         self.send_login();
+        // A member refuses a client whose first request precedes its receive window.
         self.open_receive_window();
         // If the member is behind this client, watches and requests wait until a probe has shown
         // that the cluster has lost no data. This must therefore precede the steps below.

@@ -11,7 +11,6 @@ use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
     op::EventList,
-    release::Release,
     remote::{ClientMessage, ClientPayload, NO_VIEW},
     request::{
         Access, Attachment, Claim, ClaimStatus, Endpoint, OpenerKind, Read, ReadOp, Request,
@@ -96,9 +95,8 @@ impl Endpoint for Link {
 
     fn end_scan(&mut self, zxid: Zxid) {
         // A member keeps a snapshot of its tree for the later pages of a scan, and this message
-        // releases it. An older member could not decode the message, and lets the snapshot expire
-        // instead.
-        if self.is_up() && self.check_version(Release::V0_5).is_ok() {
+        // releases it.
+        if self.is_up() {
             self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::EndScan(zxid)));
         }
     }

@@ -253,11 +253,10 @@ impl Link {
     }
 
     /// Asks the member to lower the TTL of a session below the cluster's minimum, if the handles
-    /// have requested that. A member that is too old for this keeps the longer TTL. The message has
-    /// the number 0, because it has no response.
+    /// have requested that. The message has the number 0, because it has no response.
     pub(super) fn send_short_ttl(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
-        if !self.is_up() || !state.is_attached() || self.member_version < SHORTENING_VERSION {
+        if !self.is_up() || !state.is_attached() {
             return;
         }
         let Some(ttl) = state.short_ttl else { return };
@@ -400,8 +399,6 @@ impl Link {
     }
 }
 
-/// The first version of the protocol in which a session can ask for a short TTL.
-const SHORTENING_VERSION: u32 = 4;
 /// The least timeout of a keep-alive, if the TTL allows it. It exceeds the wait for the leader's
 /// next batch of renewals.
 const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(800);

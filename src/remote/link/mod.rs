@@ -59,8 +59,8 @@ use crate::{
     mutant::Mutant,
     op::Identities,
     remote::{
-        ClientMessage, ClientPayload, PROTOCOL_VERSION, Password, ServerMessage, ServerPayload,
-        ZnodeEntry, protocol::ProtocolError,
+        ClientMessage, ClientPayload, Password, ServerMessage, ServerPayload, ZnodeEntry,
+        protocol::ProtocolError,
     },
     request::{Access, Caller, ClaimStatus, Output, RequestError, SubmitError, Ticket, WatchId},
 };
@@ -143,8 +143,6 @@ pub(crate) struct Link {
     /// The watches that keep a local copy of znodes current, and whose znodes must be loaded again.
     /// That starts as soon as no request is in flight.
     reloads: Vec<u64>,
-    /// The protocol version of the connected member.
-    member_version: u32,
     /// The shortest TTL of any session or lease, updated at each tick.
     ttl_min: Duration,
     /// The requests for a status, an image and the like, by number.
@@ -163,6 +161,8 @@ pub(crate) struct Link {
     is_address_learned: bool,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
+    /// The protocol version of the connected member, if that is too old for this client.
+    unsupported_version: Option<u32>,
     /// The messages for the member. A request that does not fit into the send window moves from
     /// here to the queue of that window.
     outbox: VecDeque<ClientMessage>,
@@ -235,8 +235,6 @@ pub(crate) enum LinkEvent {
     Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
     /// The member's report of what ACLs hide from the watch of a follower.
     Access(WatchId, Access),
-    /// The watch of a follower was registered with a member that makes no such reports.
-    AccessUnreported(WatchId),
     /// A watch could not be registered.
     Unarmed(WatchId, SubmitError),
     /// A member has no room for an established watch. The link goes on looking for one that has.
@@ -279,7 +277,6 @@ impl Link {
             claim_updates: VecDeque::new(),
             arming_watches: BTreeMap::new(),
             reloads: Vec::new(),
-            member_version: PROTOCOL_VERSION,
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
             is_address_learned: false,
@@ -289,6 +286,7 @@ impl Link {
             rollback_check: None,
             affinity: Affinity::Any,
             rejection: None,
+            unsupported_version: None,
             outbox: VecDeque::new(),
             send_window: SendWindow::default(),
             receive_window: ReceiveWindow::default(),
@@ -303,10 +301,9 @@ impl Link {
         self.login = Some((user, password));
     }
 
-    /// Sends the name of this client, unless the member has it or could not decode it.
+    /// Sends the name of this client, unless the member already has it.
     pub(crate) fn announce_name(&mut self, name: &str) {
-        let can_decode = self.member_version >= NAME_VERSION;
-        if self.is_up() && can_decode && self.announced_name.as_deref() != Some(name) {
+        if self.is_up() && self.announced_name.as_deref() != Some(name) {
             self.announced_name = Some(name.to_owned());
             self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::Name(name.into())));
         }
@@ -338,6 +335,7 @@ impl Link {
 
         self.connection = ConnectionState::Down;
         self.rejection = None;
+        self.unsupported_version = None;
         self.rollback_check = None;
         self.outbox.clear();
         self.announced_name = None;
@@ -352,9 +350,6 @@ impl Link {
         self.lagging_watches.clear();
         self.unchecked_claims.clear();
         self.reloads.clear();
-        // Until the next member reports its version, all requests are accepted. `send` refuses
-        // those that the next member then turns out to be too old for.
-        self.member_version = PROTOCOL_VERSION;
 
         // These outlive the connection, and are resumed on the next one.
         for session in self.sessions.values_mut() {
@@ -389,6 +384,18 @@ impl Link {
         self.connection == ConnectionState::Left(CANNOT_SERVE)
     }
 
+    /// Returns the protocol version of the member, if the link leaves it for being too old.
+    pub(crate) fn unsupported_version(&self) -> Option<u32> {
+        self.unsupported_version
+    }
+
+    /// Fails the calls that wait for a member, because none of the known members can serve them.
+    pub(crate) fn refuse_waiting_calls(&mut self, error: &SubmitError) {
+        self.refuse_unsent_requests(error);
+        self.refuse_admin_requests(error);
+        self.refuse_arming_watches(error);
+    }
+
     /// Returns whether the connected member has reported its state, and the link stays with it.
     pub(crate) fn has_accepted_member(&self) -> bool {
         matches!(self.connection, ConnectionState::Up { .. } | ConnectionState::Leaderless { .. })
@@ -420,11 +427,6 @@ impl Link {
             let Some(message) = self.next_message() else {
                 break;
             };
-            // The request may have been accepted before the member's version was known.
-            if let Err(error) = self.check_payload(&message.what) {
-                self.handle_refusal(message.number, error);
-                continue;
-            }
             message.put(&mut frame);
             self.note_sent(&message);
         }
@@ -588,7 +590,6 @@ impl LinkEvent {
             Self::Armed { .. }
             | Self::Content { .. }
             | Self::Access(..)
-            | Self::AccessUnreported(_)
             | Self::Unarmed(..)
             | Self::NoRoom(..) => false,
         }
@@ -624,8 +625,6 @@ fn check_identities(who: &Identities) -> Result<(), SubmitError> {
     Ok(())
 }
 
-/// The first version of the protocol in which a client can send its name.
-const NAME_VERSION: u32 = 5;
 /// The time between two ticks of a busy link, and the longest such time of an idle one.
 const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);

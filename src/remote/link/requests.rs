@@ -17,8 +17,7 @@ use crate::{
     mutant::Mutant,
     op::{LimitName, OpError, Outcome, Txn},
     path::Path,
-    release::Release,
-    remote::{ClientMessage, ClientPayload, PROTOCOL_VERSION},
+    remote::{ClientMessage, ClientPayload},
     request::{
         Caller, Consistency, Detach, Output, Read, ReadOp, Request, RequestError, Seq, SubmitError,
         Ticket, Unknown,
@@ -114,7 +113,6 @@ impl PendingOperation {
 impl Link {
     /// Checks and accepts any request other than a read.
     pub(super) fn submit_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
-        self.check_request_version(&request)?;
         // The handles acknowledge every write that has had a result, even a timeout. That may
         // include the reply that an earlier, unanswered write still needs, so the link lowers
         // `acked`.
@@ -174,7 +172,6 @@ impl Link {
 
     /// Checks and accepts a read. Its size counts as 0, because only transactions are large.
     pub(super) fn submit_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
-        self.check_version(read_release(&read.op))?;
         if let Some(session) = read.caller.session() {
             // A read has no epoch to name in the error.
             self.check_held(session, 0)?;
@@ -188,46 +185,6 @@ impl Link {
             }
         }
         self.accept(PendingOperation::Read(read), 0)
-    }
-
-    /// Refuses a message that the connected member cannot decode.
-    pub(super) fn check_payload(&self, payload: &ClientPayload) -> Result<(), SubmitError> {
-        match payload {
-            ClientPayload::Request(request) => self.check_request_version(request),
-            ClientPayload::Read(read) => self.check_version(read_release(&read.op)),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_request_version(&self, request: &Request) -> Result<(), SubmitError> {
-        match request {
-            // A current member can decode everything, which saves a walk over the transaction.
-            Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }
-                if self.member_version < PROTOCOL_VERSION =>
-            {
-                self.check_version(txn.min_release())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Fails unless the connected member runs `needed` or a later release. An earlier one would
-    /// close the connection, or ignore a field.
-    pub(super) fn check_version(&self, needed: Release) -> Result<(), SubmitError> {
-        // `member_version` is the member's version of the protocol, which implies a release.
-        let known = match self.member_version {
-            ..=1 => Release::V0_2,
-            2 => Release::V0_3,
-            3 => Release::V0_4,
-            // Versions 5 and 6 add no operations or reads that an older member would reject.
-            4.. => Release::V0_5,
-        };
-        if needed > known {
-            // `held_back_by` would list the members that run an earlier release, which a client
-            // does not know.
-            return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() });
-        }
-        Ok(())
     }
 
     /// Makes a checked request pending, and sends it if possible. Fails if too many are pending.
@@ -462,6 +419,19 @@ impl Link {
         }
     }
 
+    /// Refuses the requests that no member has received. Those of a session stay, because they must
+    /// keep their order.
+    pub(super) fn refuse_unsent_requests(&mut self, error: &SubmitError) {
+        let unsent = self
+            .pending
+            .iter()
+            .filter(|(_, pending)| !pending.was_sent && pending.operation.session().is_none());
+        for number in unsent.map(|(&number, _)| number).collect::<Vec<_>>() {
+            self.remove_request(number);
+            self.link_events.push_back(LinkEvent::Refused(Ticket(number), error.clone()));
+        }
+    }
+
     /// Forgets the reads that wait for a member although their callers have left. They would
     /// otherwise take the room of live requests, and be sent ahead of those.
     pub(crate) fn forget_abandoned_reads(&mut self, is_abandoned: impl Fn(Ticket) -> bool) {
@@ -631,23 +601,6 @@ impl Link {
             session => session,
         };
         Read { caller, consistency, ..read }
-    }
-}
-
-/// Returns the oldest release that can answer a read.
-fn read_release(op: &ReadOp) -> Release {
-    match op {
-        ReadOp::List(list) => list.min_release(),
-        ReadOp::Scan { .. } => Release::V0_4,
-        ReadOp::Get(_)
-        | ReadOp::Exists(_)
-        | ReadOp::GetAcl(_)
-        | ReadOp::Quota(_)
-        | ReadOp::Lease(_)
-        | ReadOp::Owned { .. }
-        | ReadOp::Descendants { .. }
-        | ReadOp::View
-        | ReadOp::Barrier => Release::FIRST,
     }
 }
 

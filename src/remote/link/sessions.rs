@@ -253,9 +253,9 @@ impl Link {
             // claims still exist.
             self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
-            // A pending call here is an open that has repeated the secret of this session. A member
-            // before 0.6 then makes no new holder, although the earlier handle may have writes in
-            // flight. The link therefore turns the call into a takeover.
+            // A pending call here is an open that has repeated the secret of this session, and for
+            // which the member has made no new holder, as when that attachment had just ended. The
+            // earlier handle may have writes in flight, so the link turns the call into a takeover.
             if let Some(call) = self.pending.get_mut(&number) {
                 let identities = Identities::none();
                 let attach = Request::Attach { session, secret, epoch, identities };

@@ -184,13 +184,8 @@ fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
 fn the_name_of_the_cluster_is_checked_at_first_contact() {
     let mut link = link();
     link.expect_cluster(crate::ClusterId::named("orders"));
-    // A member of release 0.2 does not report its cluster's name, so it is accepted only once the
-    // client knows the lineage.
-    let of_0_2 = MemberState { cluster: None, ..member("orders", 1, &[]) };
     assert!(contact(&mut link, member("billing", 2, &[])).is_err());
-    assert!(contact(&mut link, of_0_2.clone()).is_err());
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
-    assert_eq!(contact(&mut link, of_0_2), Ok(()));
     assert_eq!(contact(&mut link, member("renamed", 3, &[1])), Ok(()));
 }
 
@@ -240,64 +235,36 @@ fn a_chunk_with_the_number_of_a_write_does_not_count_as_sending_it_again() {
 }
 
 #[test]
-fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
-    let mut link = link();
-    link.admin_request(AdminRequest::TransferLeader(crate::NodeId::new(2).expect("not 0")));
-    link.connected();
-    let of_0_2 = MemberState { version: 1, ..member("orders", 1, &[]) };
-    tell(&mut link, 0, ServerPayload::State(of_0_2));
-    assert_eq!(link.send(1 << 20), None);
-    let event = link.next_event();
-    assert!(matches!(event, Some(LinkEvent::Refused(_, SubmitError::NeedsRelease { .. }))));
+fn a_member_that_is_too_old_is_sent_nothing_and_left_with_the_remedy() {
+    for version in 1..PROTOCOL_VERSION {
+        let mut link = link();
+        link.expect_cluster(crate::ClusterId::named("orders"));
+        // Even a member without a leader would be asked for this.
+        link.admin_request(AdminRequest::Status);
+        let mut state = MemberState { version, ..member("orders", 1, &[]) };
+        if version == 1 {
+            state.cluster = None;
+        }
+        let why = contact(&mut link, state).expect_err("it is too old");
+        assert!(why.contains(&format!("has version {version}")), "{why}");
+        assert!(why.contains("upgrade the members to 0.9 first"), "{why}");
+        assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+    }
 }
 
 #[test]
-fn the_name_is_sent_once_to_each_member_that_can_decode_it() {
+fn the_name_is_sent_once_to_each_member() {
     let mut link = link();
-    // Each case has the member's version of the protocol, and the number of names that it gets.
-    for (version, expected) in [(5, 1), (4, 0), (5, 1)] {
+    for _ in 0..2 {
         link.connected();
         link.announce_name("web");
-        tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
+        tell(&mut link, 0, ServerPayload::State(member("a", 1, &[])));
         link.announce_name("web");
         link.announce_name("web");
         let sent = ClientMessage::all(link.send(usize::MAX).unwrap_or_default()).flatten();
         let names = sent.filter(|message| matches!(message.what, ClientPayload::Name(_)));
-        assert_eq!(names.count(), expected, "version {version}");
+        assert_eq!(names.count(), 1);
     }
-}
-
-#[test]
-fn the_requests_of_0_4_are_not_sent_to_a_member_of_0_3() {
-    let list = crate::List::of(path("/a"));
-    let read = |op| Read { caller: Caller::world(), op, consistency: Consistency::Local };
-    let bounded = read(ReadOp::List(list.clone().end("b")));
-    let scan = read(ReadOp::Scan { list: Box::new(list.clone()), snapshot: None });
-    let txn = Op::GetIfPresent { path: path("/a") }.into();
-    let write = Request::Txn { identities: Identities::none(), txn };
-    let is_refusal = |error| matches!(error, SubmitError::NeedsRelease { .. });
-
-    let mut link = link();
-    link.read(bounded.clone()).expect("the member is not known yet");
-    link.read(scan.clone()).expect("the member is not known yet");
-    link.submit(write.clone()).expect("the member is not known yet");
-    link.connected();
-    tell(&mut link, 0, ServerPayload::State(MemberState { version: 2, ..member("a", 1, &[]) }));
-    assert_eq!(link.send(1 << 20), None);
-    for _ in 0..3 {
-        let Some(LinkEvent::Refused(_, error)) = link.next_event() else { panic!("no refusal") };
-        assert!(is_refusal(error));
-    }
-    for result in [link.read(bounded), link.read(scan.clone()), link.submit(write)] {
-        assert!(result.is_err_and(is_refusal));
-    }
-    link.read(read(ReadOp::List(list))).expect("every release lists");
-
-    link.disconnected();
-    link.read(scan.clone()).expect("the next member may be newer");
-    link.connected();
-    tell(&mut link, 0, ServerPayload::State(MemberState { version: 3, ..member("a", 1, &[]) }));
-    link.read(scan).expect("release 0.4 scans");
 }
 
 /// Connects to a serving member, and submits a read or a write without a session.

@@ -16,9 +16,7 @@ use crate::{
     mutant::Mutant,
     op::{Event, Filter},
     remote::{ClientMessage, ClientPayload, ZnodeEntry, edits::Base},
-    request::{
-        Caller, Claim, ClaimStatus, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId,
-    },
+    request::{Caller, Claim, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId},
 };
 
 /// A watch of this client.
@@ -166,9 +164,6 @@ impl LinkWatch {
         ClientPayload::Watch {
             watch,
             content: self.needs_content(),
-            // This client can join the events of one transaction from several messages.
-            in_parts: true,
-            is_claim: self.claim.is_some(),
             takes_edits: self.takes_edits(),
             takes_reports: self.content.is_some(),
         }
@@ -251,15 +246,12 @@ impl Link {
         if !self.is_up() || self.rollback_check.is_some() {
             return;
         }
-        let member_tracks_claims = self.member_tracks_claims();
         let Some(state) = self.watches.get_mut(&number) else { return };
         if state.is_requested {
             return;
         }
-        if member_tracks_claims {
-            if let Some(claim) = state.claim.clone() {
-                return self.request_claim(number, claim);
-            }
+        if let Some(claim) = state.claim.clone() {
+            return self.request_claim(number, claim);
         }
 
         // An established watch lags from now on, even if it must first wait for its session to be
@@ -267,11 +259,6 @@ impl Link {
         let lags = state.is_established && state.target_credit() > 0;
         if lags {
             self.lagging_watches.insert(number);
-            // This member's release is too old to check a claim, so only the replay shows whether
-            // the claim was removed.
-            if let Some(claim) = &state.claim {
-                self.unchecked_claims.insert((claim.session, number));
-            }
         }
         // The watch of a session waits for its attachment, after which `arm_all_of` requests it.
         if let Some(session) = state.watch.caller.session() {
@@ -337,6 +324,14 @@ impl Link {
         }
     }
 
+    /// Fails the watches that are not established yet.
+    pub(super) fn refuse_arming_watches(&mut self, error: &SubmitError) {
+        for number in Vec::from_iter(self.arming_watches.keys().copied()) {
+            self.end_watch(WatchId(number));
+            self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error.clone()));
+        }
+    }
+
     /// Returns whether a watch must catch up before any request is sent.
     pub(super) fn is_catching_up(&self) -> bool {
         !self.lagging_watches.is_empty() && !Mutant::AnsweredBeforeWatch.active()
@@ -344,9 +339,6 @@ impl Link {
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
-        // If the watch stands for a claim, its session's renewals were withheld from the handles,
-        // because the replay might still have shown that the claim was removed.
-        self.release_renewals(number);
         if self.lagging_watches.remove(&number) && !self.is_catching_up() {
             self.send_all();
         }
@@ -377,18 +369,11 @@ impl Link {
         // A follower can still time out, until it has its content and has caught up.
         if state.content.is_none() {
             self.arming_watches.remove(&number);
-        } else if self.member_version < REPORTS_VERSION {
-            self.link_events.push_back(LinkEvent::AccessUnreported(WatchId(number)));
         }
         // A resumed watch keeps its cursor, because the events up to `zxid` have yet to arrive.
         state.cursor.get_or_insert((state.watch.from.unwrap_or(zxid), lineage));
         if !state.is_established {
             state.is_established = true;
-            // A claim gets here only if the member is too old to check it. The claim then counts as
-            // present once its watch is registered.
-            if state.claim.is_some() {
-                self.claim_updates.push_back((WatchId(number), ClaimStatus::Present));
-            }
             self.note_zxid(zxid);
             self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
         }
@@ -577,9 +562,6 @@ impl Link {
             // Another member would limit the rate just as this one does.
             SubmitError::RateLimited { .. } if state.is_established => {
                 self.watches_to_retry.push(number);
-                // If the watch stands for a claim, its session's renewals are no longer withheld
-                // from the handles. With many claims, the retries could take longer than the lease.
-                self.release_renewals(number);
             }
             SubmitError::Compacted { resume_at, .. } if state.is_established => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
@@ -687,8 +669,6 @@ const REPLAY_CREDIT_MAX: u32 = 1_024;
 /// The number of failed replays at which the credit stops shrinking, and a follower is loaded
 /// again.
 const FAILED_REPLAYS_MAX: u32 = 2;
-/// The first version of the protocol in which a member reports what ACLs hide from a follower.
-const REPORTS_VERSION: u32 = 6;
 /// The most watches and claims of one client.
 const WATCHES_MAX: usize = 65_536;
 /// The number of the member's ticks after which an idle watch sends a progress notification.

@@ -271,16 +271,14 @@ impl Link {
         }
     }
 
-    /// Starts to limit the data that the member sends, if its version supports a window.
+    /// Starts to limit the data that the member sends.
     pub(super) fn open_receive_window(&mut self) {
-        if self.member_version >= WINDOW_VERSION {
-            // The time that it took to connect is a first estimate of the round trip. No bytes were
-            // in flight then.
-            self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
-            // An end of zero counts as used up, so this sends the first `ReceiveWindowEnd`.
-            self.receive_window.end = Some(0);
-            self.note_received(0);
-        }
+        // The time that it took to connect is a first estimate of the round trip. No bytes were in
+        // flight then.
+        self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
+        // An end of zero counts as used up, so this sends the first `ReceiveWindowEnd`.
+        self.receive_window.end = Some(0);
+        self.note_received(0);
     }
 
     /// Counts a frame, and moves the end of the member's window once a quarter of it is used.
@@ -359,8 +357,6 @@ fn is_barrier(what: &ClientPayload) -> bool {
     matches!(what, ClientPayload::Read(read) if read.op == ReadOp::Barrier)
 }
 
-/// The first version of the protocol in which a member observes a window.
-const WINDOW_VERSION: u32 = 4;
 /// The most requests in flight.
 const COUNT_MAX: usize = UNANSWERED_MAX - URGENT_RESERVE;
 /// The room for the requests that bypass the window, such as pings and attachments. A member stops

@@ -24,6 +24,7 @@ use crate::{
     op::{Detail, EventKind, Filter, Identities, Op, Step},
     path::Path,
     proto::{self, client_message_record, op_record, read_ask},
+    release::Release,
     remote::Password,
     request::{
         AdminRequest, Caller, Claim, ClientLoad, Consistency, Read, ReadOp, Request, Seq, Watch,
@@ -50,19 +51,16 @@ pub(crate) enum ClientPayload {
         watch: Watch,
         /// Whether to send the existing znodes before the first event.
         content: bool,
-        /// Whether the client takes the events of a transaction in several messages.
-        in_parts: bool,
-        /// Whether the watch guards a claim (the znode of a lock), so that the member sends its
-        /// messages ahead of large responses. This stands in for [`Claim`](Self::Claim) if the
-        /// client or the member has version 4 of the protocol (release 0.5).
-        is_claim: bool,
         /// Whether the member may send only the lines that have changed since the previous event,
         /// in place of the whole data.
         takes_edits: bool,
-        /// Whether the member is to report what ACLs hide from the watch. A member before release
-        /// 0.9 ignores this.
+        /// Whether the member is to report what ACLs hide from the watch. Every follower asks for
+        /// that.
         takes_reports: bool,
     },
+    /// A request for a watch in a form that only a client before release 0.9 sends. The member
+    /// refuses that client.
+    ObsoleteWatch,
     /// Asks the member to check that the znode of a claim still exists, and to report its removal
     /// until [`Unwatch`](Self::Unwatch).
     Claim(Claim),
@@ -107,7 +105,11 @@ impl ClientMessage {
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_proto());
-        put_delimited(out, &proto::ClientMessageRecord { number: self.number, kind });
+        // The receive window precedes the first request of a connection, so a member of a later
+        // release can decide from this whether to serve the client.
+        let is_window = matches!(self.what, ClientPayload::ReceiveWindowEnd(_));
+        let release = if is_window { Release::OWN.to_u32() } else { 0 };
+        put_delimited(out, &proto::ClientMessageRecord { number: self.number, release, kind });
     }
 
     /// Decodes the messages in a frame.
@@ -131,16 +133,17 @@ impl ClientPayload {
         match self {
             Self::Request(request) => request_to_proto(request),
             Self::Read(read) => Proto::Read(read_to_proto(read)),
-            Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports } => {
+            Self::Watch { watch, content, takes_edits, takes_reports } => {
                 Proto::Watch(proto::WatchAsk {
                     content: *content,
-                    in_parts: *in_parts,
-                    is_claim: *is_claim,
+                    // Without this, a member of release 0.9 would not split large transactions.
+                    in_parts: true,
                     takes_edits: *takes_edits,
                     takes_reports: *takes_reports,
                     ..watch_to_proto(watch)
                 })
             }
+            Self::ObsoleteWatch => Proto::Watch(proto::WatchAsk::default()),
             Self::Claim(claim) => Proto::Claim(proto::ClaimAsk {
                 session: claim.session.as_u64(),
                 path: text_to_bytes(claim.path.as_str()),
@@ -177,12 +180,10 @@ impl ClientPayload {
         use client_message_record::Kind as Proto;
         Some(match proto {
             Proto::Read(proto) => Self::Read(read_from_proto(proto)?),
+            Proto::Watch(proto) if is_obsolete(&proto) => Self::ObsoleteWatch,
             Proto::Watch(proto) => {
-                let proto::WatchAsk {
-                    content, in_parts, is_claim, takes_edits, takes_reports, ..
-                } = proto;
-                let watch = watch_from_proto(proto)?;
-                Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports }
+                let proto::WatchAsk { content, takes_edits, takes_reports, .. } = proto;
+                Self::Watch { watch: watch_from_proto(proto)?, content, takes_edits, takes_reports }
             }
             Proto::Claim(proto) => Self::Claim(Claim {
                 session: SessionId::new(proto.session)?,
@@ -436,6 +437,13 @@ fn watch_to_proto(watch: &Watch) -> proto::WatchAsk {
         credit: watch.credit,
         ..proto::WatchAsk::default()
     }
+}
+
+/// Returns whether only a client before release 0.9 can have sent this (docs/design/remote.md,
+/// "Supported releases").
+fn is_obsolete(watch: &proto::WatchAsk) -> bool {
+    let is_of_follower = watch.content || watch.takes_edits;
+    !watch.in_parts || watch.is_claim || (is_of_follower && !watch.takes_reports)
 }
 
 fn watch_from_proto(proto: proto::WatchAsk) -> Option<Watch> {

@@ -156,6 +156,7 @@ pub(super) fn refused_to_proto(error: &SubmitError) -> FailureRecord {
         | SubmitError::NotHere { .. }
         | SubmitError::FoundersVote
         | SubmitError::Unreachable { .. }
+        | SubmitError::MemberTooOld { .. }
         | SubmitError::Misuse(_) => FailureRecord {
             text: text_to_bytes(&error.to_string()),
             ..proto(refused::OTHER, 0, 0, 0)

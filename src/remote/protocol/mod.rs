@@ -52,7 +52,7 @@ impl<T> Iterator for FrameItems<T> {
     }
 }
 
-/// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Versions 2 to 5 add the requests of releases 0.3 to 0.6, and
-/// version 6 the reports for followers.
+/// The protocol version, which a member reports in its state.
 pub(crate) const PROTOCOL_VERSION: u32 = 6;
+/// The oldest version of a member that a client uses: that of `Release::FLOOR`.
+pub(crate) const PROTOCOL_VERSION_MIN: u32 = 6;

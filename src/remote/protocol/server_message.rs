@@ -119,9 +119,9 @@ pub(crate) struct MemberState {
     pub(crate) version: u32,
     /// The addresses of the other members.
     pub(crate) addresses: Vec<String>,
-    /// The number of leading `addresses` that belong to voters. It is 0 before release 0.4.
+    /// The number of leading `addresses` that belong to voters.
     pub(crate) voters: usize,
-    /// The id of the cluster. Members before release 0.3 do not report it.
+    /// The id of the cluster. Only a member that is too old to be used may omit it.
     pub(crate) cluster: Option<ClusterId>,
     /// The lineages that `lineage` continues, newest first.
     pub(crate) predecessors: Vec<Lineage>,

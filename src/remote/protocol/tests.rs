@@ -1,12 +1,13 @@
 //! Tests that every protocol message round-trips, and that invalid input is rejected.
 //!
-//! An *ask* is a message from a client, and a *tell* one from a member. The files `version_N.txt`
-//! have one line for each, with that word and the encoding in hexadecimal. The values in the
-//! samples are arbitrary, but those files pin them and their order.
+//! An *ask* is a message from a client, and a *tell* one from a member. The file `version_6.txt`
+//! has one line for each, with that word and the encoding of release 0.9 in hexadecimal. The values
+//! in the samples are arbitrary, but that file pins them and their order.
 
 use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 
 use super::*;
 use crate::{
@@ -16,9 +17,11 @@ use crate::{
         Child, ChildRange, Content, Detail, Event, EventKind, Filter, Identities, LeaseStat,
         Outcome, Owned, Page, Usage,
     },
+    proto,
     request::{
-        AdminRequest, Attachment, Caller, Consistency, Detach, MembershipError, Read, ReadOp,
-        ReadOutcome, Request, RequestError, Seq, SubmitError, Unknown, Watch, WatchEnd,
+        Access, AdminRequest, Attachment, Caller, Claim, ClaimStatus, Consistency, Detach,
+        MembershipError, Read, ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError,
+        Unknown, Watch, WatchEnd,
     },
 };
 
@@ -100,7 +103,7 @@ fn reads() -> Vec<Read> {
     ops.iter().flat_map(read).collect()
 }
 
-/// Returns a sample of each client message of version 1.
+/// Returns a sample of each client message.
 pub(crate) fn asks() -> Vec<ClientPayload> {
     let watch = |filter| Watch {
         caller: Caller::Session(session()),
@@ -118,26 +121,20 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
         ClientPayload::Watch {
             watch: watch(Filter::Node(path("/a"))),
             content: true,
-            in_parts: false,
-            is_claim: false,
             takes_edits: false,
-            takes_reports: false,
+            takes_reports: true,
         },
         ClientPayload::Watch {
             watch: watch(Filter::Children(path("/"))),
             content: false,
-            in_parts: false,
-            is_claim: false,
             takes_edits: false,
             takes_reports: false,
         },
         ClientPayload::Watch {
             watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
             content: true,
-            in_parts: false,
-            is_claim: false,
             takes_edits: false,
-            takes_reports: false,
+            takes_reports: true,
         },
         ClientPayload::Credit(u32::MAX),
         ClientPayload::Progress,
@@ -150,7 +147,46 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             password: crate::remote::Password::new("pw".into()),
         },
     ]);
+    asks.extend(range_asks());
+    asks.extend(session_asks());
     asks
+}
+
+/// Returns the requests for ranges of children, and for znodes that may be absent.
+fn range_asks() -> [ClientPayload; 2] {
+    let list = List::of(path("/a")).start("b").end("c").recursive().with_count();
+    let txn = Txn::all([
+        Op::GetIfPresent { path: path("/a") },
+        Op::PutLeased { path: path("/a"), data: "x".into(), lease: Some(lease()) },
+        Op::DeleteRange(ChildRange::of(path("/a")).prefix("b").start("c").end("d").limit(3)),
+    ]);
+    let check = Check::AbsentOr(Box::new(Check::Version(3)));
+    let txn = txn.guard(Guard { path: path("/c"), check });
+    let op = ReadOp::Scan { list: Box::new(list), snapshot: Some(snapshot()) };
+    [
+        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
+        ClientPayload::Read(Read { caller: Caller::world(), op, consistency: Consistency::Local }),
+    ]
+}
+
+/// Returns the messages for TTLs, claims, followers and the state of the connection.
+fn session_asks() -> [ClientPayload; 7] {
+    let put = Op::PutWithTtl { path: path("/a"), data: "x".into(), ttl: Duration::from_secs(1) };
+    let txn = Txn::new(put).guard(Guard { path: path("/c"), check: Check::Unwritten });
+    let watch = Watch::of(Filter::Node(path("/a")), 1);
+    [
+        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
+        ClientPayload::EndScan(Zxid::new(7)),
+        ClientPayload::ReceiveWindowEnd(9),
+        ClientPayload::Shorten { session: session(), epoch: 1, ttl: Duration::from_millis(1) },
+        ClientPayload::Claim(Claim { session: session(), path: path("/a"), as_of: Zxid::new(6) }),
+        ClientPayload::Name("web".to_owned()),
+        ClientPayload::Watch { watch, content: true, takes_edits: true, takes_reports: true },
+    ]
+}
+
+fn snapshot() -> (Lineage, Zxid) {
+    (Lineage::from_bytes([2; 16]), Zxid::new(5))
 }
 
 fn refusals() -> Vec<SubmitError> {
@@ -223,7 +259,7 @@ fn results() -> Vec<Result<Option<Outcome>, RequestError>> {
     ]
 }
 
-/// Returns a sample of each member message of version 1.
+/// Returns a sample of each member message.
 fn tells() -> Vec<ServerPayload> {
     let stat = Stat { version: 3, owner: Some(lease()), ..Stat::default() };
     let content = Content { data: "x".into(), stat };
@@ -284,6 +320,27 @@ fn tells() -> Vec<ServerPayload> {
             ..MemberState::default()
         }),
     ]);
+    tells.extend(further_tells());
+    tells
+}
+
+/// Returns the responses to [`range_asks`] and [`session_asks`].
+fn further_tells() -> Vec<ServerPayload> {
+    let zxid = Zxid::new(6);
+    let page = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: Some(2) };
+    let page = crate::namespace::ScanPage::encode(&page);
+    let deleted = Outcome::DeletedRange { nodes: 3, more: true };
+    let mut tells = vec![
+        ServerPayload::Found { zxid, outcome: ReadOutcome::Scanned { page, snapshot: snapshot() } },
+        ServerPayload::Reply { zxid, result: Ok(Some(deleted)) },
+        ServerPayload::Reply { zxid, result: Err(OpError::ScanExpired { zxid }.into()) },
+        ServerPayload::FirstEvents { zxid, events: Vec::new().into() },
+        ServerPayload::RenewedFor(Duration::from_millis(1)),
+    ];
+    let statuses = [ClaimStatus::Present, ClaimStatus::Removed, ClaimStatus::Detached];
+    tells.extend(statuses.map(ServerPayload::ClaimChecked));
+    tells.push(ServerPayload::ClaimRemoved);
+    tells.extend([Access::Granted, Access::Denied, Access::Outdated].map(ServerPayload::Access));
     tells
 }
 
@@ -326,91 +383,62 @@ fn truncated_messages_are_refused() {
     assert!(ServerMessage::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
 }
 
-/// Pins the encoding of each message of version 1, which later releases must still read and send.
-/// Add a line for a new message, and never change an existing one.
+/// Pins the encoding of each message, which later releases must still read and send. Add a line for
+/// a new message, and never change an existing one.
 #[test]
-fn the_encoding_of_version_1_is_unchanged() {
-    assert_encoding(asks(), tells(), include_str!("version_1.txt"));
+fn the_messages_of_release_0_9_are_read_and_written() {
+    let recorded = |kind: &'static str| {
+        let lines = include_str!("version_6.txt").lines();
+        Vec::from_iter(lines.filter_map(|line| line.strip_prefix(kind)).map(from_hex))
+    };
+    assert_eq!((recorded("ask ").len(), recorded("tell ").len()), (asks().len(), tells().len()));
+
+    for (bytes, what) in recorded("ask ").into_iter().zip(asks()) {
+        let ask = ClientMessage::all(bytes.clone()).next().unwrap().unwrap();
+        assert_eq!(ask.what, what);
+        // Release 0.9 skips the field with the client's release, and does not write it.
+        let record = proto::ClientMessageRecord { release: 0, ..record_of(&ask) };
+        assert_eq!(record.encode_length_delimited_to_vec(), bytes, "{ask:?}");
+    }
+    for (bytes, what) in recorded("tell ").into_iter().zip(tells()) {
+        let tell = ServerMessage::all(bytes.clone()).next().unwrap().unwrap();
+        assert_eq!(tell.what, what);
+        let mut frame = BytesMut::new();
+        tell.put(&mut frame);
+        assert_eq!(frame, bytes, "{tell:?}");
+    }
 }
 
 #[test]
-fn the_encoding_of_the_additions_of_version_3_is_unchanged() {
-    let list = List::of(path("/a")).start("b").end("c").recursive().with_count();
-    let snapshot = (Lineage::from_bytes([2; 16]), Zxid::new(5));
-    let txn = Txn::all([
-        Op::GetIfPresent { path: path("/a") },
-        Op::PutLeased { path: path("/a"), data: "x".into(), lease: Some(lease()) },
-        Op::DeleteRange(ChildRange::of(path("/a")).prefix("b").start("c").end("d").limit(3)),
-    ]);
-    let check = Check::AbsentOr(Box::new(Check::Version(3)));
-    let txn = txn.guard(Guard { path: path("/c"), check });
-    let op = ReadOp::Scan { list: Box::new(list), snapshot: Some(snapshot) };
-    let asks = vec![
-        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
-        ClientPayload::Read(Read { caller: Caller::world(), op, consistency: Consistency::Local }),
-    ];
-    let zxid = Zxid::new(6);
-    let page = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: Some(2) };
-    let page = crate::namespace::ScanPage::encode(&page);
-    let deleted = Outcome::DeletedRange { nodes: 3, more: true };
-    let tells = vec![
-        ServerPayload::Found { zxid, outcome: ReadOutcome::Scanned { page, snapshot } },
-        ServerPayload::Reply { zxid, result: Ok(Some(deleted)) },
-        ServerPayload::Reply { zxid, result: Err(OpError::ScanExpired { zxid }.into()) },
-    ];
-    assert_encoding(asks, tells, include_str!("version_3.txt"));
+fn a_client_names_its_release_with_its_receive_window_and_nowhere_else() {
+    for what in asks() {
+        let is_window = matches!(what, ClientPayload::ReceiveWindowEnd(_));
+        let release = record_of(&ClientMessage::unnumbered(what)).release;
+        assert_eq!(release, if is_window { Release::OWN.to_u32() } else { 0 });
+    }
 }
 
 #[test]
-fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
-    let put = Op::PutWithTtl { path: path("/a"), data: "x".into(), ttl: Duration::from_secs(1) };
-    let txn = Txn::new(put).guard(Guard { path: path("/c"), check: Check::Unwritten });
-    let watch = Watch::of(Filter::Node(path("/a")), 1);
-    let asks = vec![
-        ClientPayload::Request(Request::Txn { identities: Identities::none(), txn }),
-        ClientPayload::Watch {
-            watch,
-            content: false,
-            in_parts: true,
-            is_claim: true,
-            takes_edits: false,
-            takes_reports: false,
-        },
-        ClientPayload::EndScan(Zxid::new(7)),
-        ClientPayload::ReceiveWindowEnd(9),
-        ClientPayload::Shorten { session: session(), epoch: 1, ttl: Duration::from_millis(1) },
-    ];
-    let tells = vec![
-        ServerPayload::FirstEvents { zxid: Zxid::new(6), events: Vec::new().into() },
-        ServerPayload::RenewedFor(Duration::from_millis(1)),
-    ];
-    assert_encoding(asks, tells, include_str!("version_4.txt"));
-}
-
-#[test]
-fn the_encoding_of_the_additions_of_version_5_is_unchanged() {
-    use crate::request::{Claim, ClaimStatus};
-    let claim = Claim { session: session(), path: path("/a"), as_of: Zxid::new(6) };
-    let statuses = [ClaimStatus::Present, ClaimStatus::Removed, ClaimStatus::Detached];
-    let mut tells = Vec::from(statuses.map(ServerPayload::ClaimChecked));
-    tells.push(ServerPayload::ClaimRemoved);
-    let asks = vec![ClientPayload::Claim(claim), ClientPayload::Name("web".to_owned())];
-    assert_encoding(asks, tells, include_str!("version_5.txt"));
-}
-
-#[test]
-fn the_encoding_of_the_additions_of_version_6_is_unchanged() {
-    use crate::request::Access;
-    let asks = vec![ClientPayload::Watch {
-        watch: Watch::of(Filter::Node(path("/a")), 1),
-        content: true,
-        in_parts: false,
-        is_claim: false,
-        takes_edits: false,
-        takes_reports: true,
-    }];
-    let tells = [Access::Granted, Access::Denied, Access::Outdated].map(ServerPayload::Access);
-    assert_encoding(asks, tells.into(), include_str!("version_6.txt"));
+fn the_watches_that_only_an_old_client_sends_are_recognized() {
+    // Each is a watch on `/a`. The fields that follow its credit (`5001`) are named.
+    for (hex, is_obsolete) in [
+        // Release 0.4: none.
+        ("0a08014a061a022f615001", true),
+        // Release 0.5: `in_parts` and `is_claim`.
+        ("0e08024a0a1a022f61500160016801", true),
+        // A new follower of release 0.8: `content` and `in_parts`.
+        ("0e08014a0a1a022f61500158016001", true),
+        // Its resumed follower of a value: `in_parts` and `takes_edits`.
+        ("0e08014a0a1a022f61500160017001", true),
+        // The same two of release 0.9, which adds `takes_reports`.
+        ("1008014a0c1a022f615001580160017801", false),
+        ("1008014a0c1a022f615001600170017801", false),
+        // A plain watch of release 0.9: `in_parts`.
+        ("0c08014a081a022f6150016001", false),
+    ] {
+        let ask = ClientMessage::all(from_hex(hex)).next().unwrap().unwrap();
+        assert_eq!(ask.what == ClientPayload::ObsoleteWatch, is_obsolete, "{hex}");
+    }
 }
 
 #[test]
@@ -422,26 +450,14 @@ fn the_name_of_a_client_has_at_most_128_bytes() {
     }
 }
 
-/// Asserts that the messages round-trip, and have the encodings in the lines of `known`.
-fn assert_encoding(asks: Vec<ClientPayload>, tells: Vec<ServerPayload>, known: &str) {
-    let line = |kind: &str, frame: BytesMut| {
-        let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{kind} {hex}")
-    };
-    let asks = asks.into_iter().zip(1..).map(|(what, number)| {
-        let mut frame = BytesMut::new();
-        let ask = ClientMessage { number, what };
-        ask.put(&mut frame);
-        assert_eq!(ClientMessage::all(frame.clone().freeze()).next(), Some(Ok(ask)));
-        line("ask", frame)
-    });
-    let tells = tells.into_iter().zip(1..).map(|(what, number)| {
-        let mut frame = BytesMut::new();
-        let tell = ServerMessage { number, what };
-        tell.put(&mut frame);
-        assert_eq!(ServerMessage::all(frame.clone().freeze()).next(), Some(Ok(tell)));
-        line("tell", frame)
-    });
-    let said: Vec<String> = asks.chain(tells).collect();
-    assert!(known.lines().eq(&said), "what was said is said no more:\n{}", said.join("\n"));
+/// Returns the protobuf message that a client writes for `ask`.
+fn record_of(ask: &ClientMessage) -> proto::ClientMessageRecord {
+    let mut frame = BytesMut::new();
+    ask.put(&mut frame);
+    proto::ClientMessageRecord::decode_length_delimited(frame).expect("a client has written it")
+}
+
+fn from_hex(hex: &str) -> Bytes {
+    let starts = (0..hex.len()).step_by(2);
+    starts.map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal")).collect()
 }

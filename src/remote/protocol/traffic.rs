@@ -45,12 +45,9 @@ impl ClientPayload {
                 | Request::SetLimits(_)
                 | Request::FinishUpgrade => TrafficClass::Windowed,
             },
-            Self::Read(_) | Self::Watch { is_claim: false, .. } | Self::Admin(_) => {
+            Self::Read(_) | Self::Watch { .. } | Self::ObsoleteWatch | Self::Admin(_) => {
                 TrafficClass::Windowed
             }
-            // If either side runs release 0.5, the link watches the znode of a claim instead of
-            // sending a check, so a lease depends on this watch.
-            Self::Watch { is_claim: true, .. } => TrafficClass::Urgent,
             Self::Claim(_) => TrafficClass::ClaimCheck,
             Self::ReceiveWindowEnd(_)
             | Self::Shorten { .. }

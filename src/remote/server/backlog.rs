@@ -5,7 +5,7 @@
 //! [`ConnectionBacklog::push`], and builds its frames with [`ConnectionBacklog::fill`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     time::Duration,
 };
 
@@ -45,9 +45,6 @@ pub(crate) struct ConnectionBacklog {
     next_value_from: u64,
     /// The session of each unanswered request and of each watch that has one, by number.
     sessions: HashMap<u64, SessionId, FixedState>,
-    /// The numbers of the watches by which a client of release 0.5 learns that a claim was removed.
-    /// Later clients ask the member to *check* and track a claim instead.
-    claim_watches: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
     /// The zxid of the last queued list of events that several watches share. Its memory beyond the
@@ -55,14 +52,12 @@ pub(crate) struct ConnectionBacklog {
     last_shared: Option<Zxid>,
     /// The part of `event_bytes` that is in large messages, by transaction.
     large_event_bytes: BTreeMap<Zxid, usize>,
-    /// Whether the client takes the events of a transaction in several messages.
-    takes_parts: bool,
     /// The state for sending only the changed lines of large values.
     edits: EditEncoder,
     /// The size of all messages that were sent so far.
     sent_bytes: u64,
-    /// The value of `sent_bytes` up to which the client takes data. Clients before release 0.5 have
-    /// no receive window, and get all messages in order.
+    /// The value of `sent_bytes` up to which the client takes data. A client sets it before any
+    /// request other than an admin request.
     window_end: Option<u64>,
     /// The number of requests whose response has not been sent.
     unanswered: usize,
@@ -103,13 +98,9 @@ impl ConnectionBacklog {
                 Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
             ) => Some(seq.session),
             ClientPayload::Read(read) => read.caller.session(),
-            ClientPayload::Watch { watch, in_parts, is_claim, takes_edits, .. } => {
+            ClientPayload::Watch { watch, takes_edits, .. } => {
                 if *takes_edits {
                     self.edits.begin(message.number);
-                }
-                self.takes_parts |= in_parts;
-                if *is_claim {
-                    self.claim_watches.insert(message.number);
                 }
                 watch.caller.session()
             }
@@ -142,7 +133,7 @@ impl ConnectionBacklog {
                 | ServerPayload::Attached(_)
                 | ServerPayload::ClaimChecked(_)
                 | ServerPayload::ClaimRemoved
-        ) || self.claim_watches.contains(&message.number);
+        );
         let session = match message.what {
             ServerPayload::Detached { session, .. } | ServerPayload::LeaseEnded { session, .. } => {
                 Some(session)
@@ -154,13 +145,10 @@ impl ConnectionBacklog {
             self.forget(message.number);
         }
 
-        // A client without a receive window runs a release before 0.5, and gets all messages in
-        // order.
-        let may_reorder = self.window_end.is_some();
         let follows_value = session.is_some_and(|session| self.values_of.contains_key(&session));
-        if is_control && may_reorder && !Mutant::ConfirmationWaits.active() {
+        if is_control && !Mutant::ConfirmationWaits.active() {
             self.control.push_back(message);
-        } else if is_result && (follows_value || (may_reorder && is_large_value(&message.what))) {
+        } else if is_result && (follows_value || is_large_value(&message.what)) {
             self.push_value(message, session);
         } else {
             // An event, or the end of a session or lease, must not overtake the earlier responses
@@ -215,11 +203,7 @@ impl ConnectionBacklog {
     /// resumes its watches on a new one.
     pub(crate) fn has_too_many_events(&self) -> bool {
         // One transaction of any size must get through, or its watch could never pass it.
-        let exempt = if self.takes_parts {
-            self.large_event_bytes.values().copied().max().unwrap_or(0)
-        } else {
-            0
-        };
+        let exempt = self.large_event_bytes.values().copied().max().unwrap_or(0);
         self.event_bytes - exempt > EVENT_BYTES_MAX
     }
 
@@ -238,7 +222,6 @@ impl ConnectionBacklog {
     /// Forgets a request that was answered, or a watch that has ended.
     fn forget(&mut self, number: u64) {
         self.sessions.remove(&number);
-        self.claim_watches.remove(&number);
         self.edits.forget(number);
     }
 
@@ -271,11 +254,7 @@ impl ConnectionBacklog {
             self.last_shared = Some(zxid);
         }
         // The overhead is the memory beyond the data, mostly that of the paths.
-        // `has_too_many_events` exempts the largest transaction only for a client that takes parts.
-        // For any other client the overhead is capped, so that the deletion of a large subtree does
-        // not close the connection.
-        let overhead_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
-        let overhead = if is_counted { 0 } else { events.other_bytes().min(overhead_max) };
+        let overhead = if is_counted { 0 } else { events.other_bytes() };
         let bytes = events.data_bytes() + overhead;
 
         self.event_bytes += bytes;
@@ -343,7 +322,7 @@ impl ConnectionBacklog {
         }
 
         Some(match what {
-            ServerPayload::Events { zxid, events } if self.takes_parts && events.len() > 1 => {
+            ServerPayload::Events { zxid, events } if events.len() > 1 => {
                 self.next_part(Parts { number, zxid, events, next: 0 })
             }
             ServerPayload::Events { zxid, events } => {

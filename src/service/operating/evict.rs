@@ -33,8 +33,8 @@ pub enum Eviction {
 struct Placeholders(Session);
 
 /// Asks the member for the TTL that an eviction of the claims of `lease` must wait for. Returns
-/// zero if the lease has ended, and `None` if the member's release is too old to report it.
-pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Duration>> {
+/// zero if the lease has ended.
+pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Duration> {
     let handle = client.clone();
     client.run_cancellable(async move {
         match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
@@ -44,25 +44,13 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
                 // other deadline exceeds the TTL by at most a tick, which the margin of `evict`
                 // covers. A tenth of the TTL tells the two cases apart.
                 let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
-                return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
+                Ok(if has_later_deadline { stat.remaining } else { stat.ttl })
             }
-            Ok(_) => return Err(Error::unexpected_read_response()),
-            Err(error) if is_no_lease(&error) => {}
-            Err(error) => return Err(error),
-        }
-
-        // A member before release 0.6 gives the same error for a lease that still exists. Listing
-        // the lease's znodes tells the two cases apart.
-        match handle.owned(lease, None, Consistency::Linearizable).await {
-            Ok(_) => Ok(None),
-            Err(error) if is_no_lease(&error) => Ok(Some(Duration::ZERO)),
+            Ok(_) => Err(Error::unexpected_read_response()),
+            Err(error) if matches!(error.op(), Some(OpError::NoLease { .. })) => Ok(Duration::ZERO),
             Err(error) => Err(error),
         }
     })
-}
-
-fn is_no_lease(error: &Error) -> bool {
-    matches!(error.op(), Some(OpError::NoLease { .. }))
 }
 
 /// Replaces each znode with a placeholder, and deletes those once every lease of up to `ttl` has

@@ -56,11 +56,12 @@ fn refusals() -> Vec<SubmitError> {
         SubmitError::Behind { from: Zxid::new(2), applied: Zxid::new(1) },
         SubmitError::Compacted { from: Zxid::new(1), resume_at: Zxid::new(2) },
         invalid.into(),
-        SubmitError::NeedsRelease { needed: Release::V0_2, held_back_by: [id(3)].into() },
+        SubmitError::NeedsRelease { needed: Release::FLOOR, held_back_by: [id(3)].into() },
         SubmitError::NotHere { what: "view", instead: "read" },
         SubmitError::FoundersVote,
         SubmitError::Refused { why: "unknown".into() },
         SubmitError::Unreachable { tried: "peer".into() },
+        SubmitError::MemberTooOld { version: 5 },
         Misuse::ForeignToken.into(),
         SubmitError::Ended("removed".into()),
     ]
@@ -99,6 +100,7 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::Reserved { .. }
         | SubmitError::Limits(_)
         | SubmitError::NeedsRelease { .. }
+        | SubmitError::MemberTooOld { .. }
         | SubmitError::NotHere { .. }
         | SubmitError::FoundersVote
         | SubmitError::Refused { .. }
@@ -188,23 +190,6 @@ fn a_refusal_on_a_remote_client_is_retried_or_reported() {
     let world = RemoteClient::new();
     let client = world.client.clone();
     check_table(world, client, false);
-}
-
-#[test]
-fn a_scan_that_reaches_a_member_of_an_earlier_release_expires() {
-    let mut world = RemoteClient::new();
-    let client = world.client.clone();
-    for at in ["/kv/a", "/kv/b"] {
-        let put = crate::op::Op::Put { path: path(at), data: "".into() };
-        world.wait(client.txn(put.into())).unwrap();
-    }
-    // With one child in each page, the second page is requested after the refusals have begun.
-    let scan = client.scan(List::of(path("/kv")).limit(1), Consistency::Linearizable);
-    let mut scan = world.wait(scan).unwrap();
-    let refusal = SubmitError::NeedsRelease { needed: Release::V0_4, held_back_by: [].into() };
-    refuse(&mut world, Some(&refusal));
-    let error = world.until("an error", |_| poll(&mut pin!(scan.next_async()))??.err());
-    assert_eq!(error.op(), Some(&OpError::ScanExpired { zxid: scan.zxid() }));
 }
 
 #[test]

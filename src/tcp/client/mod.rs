@@ -4,6 +4,8 @@
 //! `net::Service` is unrelated to the crate's public `Service`.
 
 mod sockets;
+#[cfg(test)]
+mod tests;
 
 use std::{
     io,
@@ -84,9 +86,8 @@ impl Client {
 impl Connect {
     /// Sets the name of the cluster to connect to. Default: that of the first member that responds.
     ///
-    /// The name is checked at first contact, which needs a member of release 0.3 or later. From
-    /// then on the client accepts only that cluster, or one that was restored or rescued from it
-    /// under any name.
+    /// The name is checked at first contact. From then on the client accepts only that cluster, or
+    /// one that was restored or rescued from it under any name.
     #[must_use]
     pub fn cluster(mut self, name: &str) -> Self {
         self.cluster = Some(ClusterId::named(name));

@@ -10,6 +10,7 @@
 
 mod admin;
 mod claims;
+mod old_clients;
 mod openings;
 mod state;
 
@@ -23,7 +24,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use self::{
-    claims::{RemoteClaim, watched_claim},
+    old_clients::RefusalLog,
     state::{AddressList, StateAnnouncements},
 };
 use crate::{
@@ -57,6 +58,7 @@ pub(super) struct RemoteServer {
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     /// The times and facts that decide when the clients are next told this member's state.
     state_announcements: StateAnnouncements,
+    refusal_log: RefusalLog,
     /// The total load of the clients that have disconnected.
     pub(super) closed_load: Load,
     /// The unanswered requests for the report of the load: the latest request number of each
@@ -81,10 +83,12 @@ struct RemoteClient {
     /// The identities against which ACLs are checked.
     identities: Identities,
     /// The address, the name that the client has announced, and the counts of its requests. These
-    /// are only for the report of the load.
+    /// are only for the report of the load, and for the log.
     address: String,
     name: Option<String>,
     load: Load,
+    /// Whether it has set its receive window, as a supported client does before its first request.
+    has_window: bool,
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
     /// The secrets of the unanswered requests that open a session, by the client's number for them.
@@ -93,8 +97,9 @@ struct RemoteClient {
     sessions: BTreeMap<SessionId, RemoteSession>,
     /// The node's id of each watch, by the client's number for it.
     watches: HashMap<u64, WatchId, FixedState>,
-    /// The tracked claims, by the client's number for them.
-    claims: BTreeMap<u64, RemoteClaim>,
+    /// The node's id of each tracked claim, by the client's number for it. Claims and watches share
+    /// their ids and their routes.
+    claims: BTreeMap<u64, WatchId>,
     /// The watches whose initial content is still being sent, with the credit that they get
     /// afterwards.
     contents: HashMap<u64, (Contents, u32), FixedState>,
@@ -122,7 +127,7 @@ struct RemoteSession {
 struct WatchExtras {
     /// Whether the client first gets the znodes that the watch covers.
     content: bool,
-    /// Whether it gets reports of what ACLs hide. Clients before release 0.9 cannot decode them.
+    /// Whether it gets reports of what ACLs hide.
     takes_reports: bool,
 }
 
@@ -227,10 +232,10 @@ impl RemoteServer {
     }
 
     /// Passes an output on to its client.
-    pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed, node: &Node) {
-        if let Some(client) = self.clients.get_mut(&id) {
-            client.load.count_routed(&routed);
-        }
+    pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed) {
+        // A client that was refused is still connected, and must get no further responses.
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        client.load.count_routed(&routed);
         match routed {
             Routed::Answer(number, output) => self.forward_response(id, number, output),
             Routed::Refused(number, error) => {
@@ -262,7 +267,7 @@ impl RemoteServer {
             Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
             Routed::Access(number, access) => self.send(id, number, ServerPayload::Access(access)),
             Routed::WatchEnded(number, cause) => self.watch_ended(id, number, cause),
-            Routed::Claim(number, status) => self.claim_ended(id, number, status, node.zxid()),
+            Routed::Claim(number, status) => self.claim_ended(id, number, status),
         }
     }
 
@@ -385,6 +390,10 @@ impl RemoteServer {
         }
 
         match what {
+            ClientPayload::Request(_) | ClientPayload::Read(_) if !client.has_window => {
+                self.refuse_old_client(id, number, node, routes);
+            }
+            ClientPayload::ObsoleteWatch => self.refuse_old_client(id, number, node, routes),
             ClientPayload::Request(request) => {
                 let submitted = client.request(number, request, node);
                 self.route_or_refuse(id, number, submitted, node, routes);
@@ -393,15 +402,8 @@ impl RemoteServer {
                 let submitted = client.read(read, node).map(Some).map_err(SubmitRejection::Refused);
                 self.route_or_refuse(id, number, submitted, node, routes);
             }
-            ClientPayload::Watch { watch, content, is_claim, takes_reports, .. } => {
-                match watched_claim(&watch) {
-                    // A client of release 0.5 guards a claim with a watch.
-                    Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
-                    _ => {
-                        let extras = WatchExtras { content, takes_reports };
-                        self.watch(id, number, watch, extras, node, routes);
-                    }
-                }
+            ClientPayload::Watch { watch, content, takes_reports, .. } => {
+                self.watch(id, number, watch, WatchExtras { content, takes_reports }, node, routes);
             }
             ClientPayload::Claim(claim) => self.track_claim(id, number, claim, node, routes),
             ClientPayload::More => {
@@ -417,11 +419,11 @@ impl RemoteServer {
                     node.credit(watch, events);
                 }
             }
-            ClientPayload::Progress => match client.watches.get(&number) {
-                Some(&watch) => node.progress(watch),
-                // A client of release 0.5 also asks this for the watch on its claim.
-                None => self.report_claim_progress(id, number, node),
-            },
+            ClientPayload::Progress => {
+                if let Some(&watch) = client.watches.get(&number) {
+                    node.progress(watch);
+                }
+            }
             ClientPayload::Unwatch => {
                 client.forget_claim(number, node, routes);
                 client.contents.remove(&number);
@@ -444,9 +446,10 @@ impl RemoteServer {
                 }
             }
             ClientPayload::Name(name) => client.name = Some(name),
-            // The transport handles these. It checks credentials, and holds back the data that
-            // would exceed the client's receive window.
-            ClientPayload::Login { .. } | ClientPayload::ReceiveWindowEnd(_) => {}
+            // The transport holds back the data that would exceed the window.
+            ClientPayload::ReceiveWindowEnd(_) => client.has_window = true,
+            // The transport checks credentials.
+            ClientPayload::Login { .. } => {}
         }
     }
 
@@ -577,7 +580,7 @@ impl RemoteServer {
             routes.unwatch(watch, node);
         }
         for claim in client.claims.into_values() {
-            routes.unwatch(claim.id, node);
+            routes.unwatch(claim, node);
         }
     }
 }

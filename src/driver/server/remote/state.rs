@@ -122,7 +122,15 @@ impl RemoteServer {
             // The clients now have different lists, so the next refresh goes to all of them.
             queue.announced = None;
         }
-        self.send_unsolicited(id, self.state(current, node));
+        self.send_unsolicited(id, state(current, self.refusal(node), node));
+    }
+
+    /// Makes one client leave, with a state that refuses it for the reason `why`.
+    pub(super) fn send_refusing_state(&mut self, id: ConnectionId, why: String, node: &Node) {
+        let Some(queue) = self.remote_queues.get(&id.queue) else { return };
+        // The client may replace its addresses with these, so the list must be complete.
+        let current = AddressList::new(&queue.remote_queue, node);
+        self.send_unsolicited(id, state(current, Some(why), node));
     }
 
     /// Sends the state to the clients. A queue links the node to one source of connections, such as
@@ -138,7 +146,7 @@ impl RemoteServer {
             let current = AddressList::new(&queue.remote_queue, node);
             if when == Announce::Always || queue.announced.as_ref() != Some(&current) {
                 queue.announced = Some(current.clone());
-                let state = self.state(current, node);
+                let state = state(current, self.refusal(node), node);
                 for &id in clients {
                     self.send_unsolicited(id, state.clone());
                 }
@@ -146,30 +154,12 @@ impl RemoteServer {
         }
     }
 
-    /// Returns the message with the member's current state.
-    fn state(&self, list: AddressList, node: &Node) -> ServerPayload {
-        let refusal = if self.state_announcements.stopping_since.is_some() {
-            Some("it is stopping".to_owned())
-        } else {
-            node.refusal()
-        };
-        // `predecessors` are the earlier lineages that this cluster continues, newest first.
-        // `inherited` below counts those whose tree the cluster has kept. It is `None` unless the
-        // cluster was founded with automatic recovery.
-        let (lineage, predecessors) = node.lineages();
-        ServerPayload::State(MemberState {
-            zxid: node.zxid(),
-            lineage,
-            // Clients of release 0.2 ignore the refusal, but leave a member without a leader.
-            has_leader: node.has_leader() && refusal.is_none(),
-            version: PROTOCOL_VERSION,
-            addresses: list.addresses,
-            voters: list.voters,
-            cluster: Some(node.cluster_id()),
-            predecessors: predecessors.to_vec(),
-            inherited: node.inherited_lineages(),
-            refusal,
-        })
+    /// Returns the reason why the member refuses all clients, if it does.
+    fn refusal(&self, node: &Node) -> Option<String> {
+        if self.state_announcements.stopping_since.is_some() {
+            return Some("it is stopping".to_owned());
+        }
+        node.refusal()
     }
 }
 
@@ -198,6 +188,27 @@ impl AddressList {
         addresses.append(&mut learners);
         Self { addresses, voters }
     }
+}
+
+/// Returns the message with the member's current state.
+fn state(list: AddressList, refusal: Option<String>, node: &Node) -> ServerPayload {
+    // `predecessors` are the earlier lineages that this cluster continues, newest first.
+    // `inherited` below counts those whose tree the cluster has kept. It is `None` unless the
+    // cluster was founded with automatic recovery.
+    let (lineage, predecessors) = node.lineages();
+    ServerPayload::State(MemberState {
+        zxid: node.zxid(),
+        lineage,
+        // A refused client of any release leaves a member without a leader.
+        has_leader: node.has_leader() && refusal.is_none(),
+        version: PROTOCOL_VERSION,
+        addresses: list.addresses,
+        voters: list.voters,
+        cluster: Some(node.cluster_id()),
+        predecessors: predecessors.to_vec(),
+        inherited: node.inherited_lineages(),
+        refusal,
+    })
 }
 
 /// The time without a leader after which clients are notified.

@@ -1,4 +1,4 @@
-//! The claims of a session, on members of this release and of older ones (docs/design/claims.md).
+//! The claims of a session (docs/design/claims.md).
 
 use super::{fixtures::*, *};
 use crate::request::{Claim, ClaimStatus};
@@ -19,12 +19,6 @@ fn hold(link: &mut Link, session: SessionId) -> u64 {
     tell(link, number, PRESENT);
     link.next_claim_update().unwrap();
     number
-}
-
-/// Returns the state of a member of release 0.5, which speaks version 4 of the protocol. It does
-/// not know claims, so the link watches the claim's znode instead.
-fn member_of_0_5() -> MemberState {
-    MemberState { version: 4, ..member_at(APPLIED) }
 }
 
 #[test]
@@ -62,40 +56,6 @@ fn a_renewal_is_reported_once_and_only_when_all_claims_are_checked() {
     assert!(!is_renewed(&mut link));
     tell(&mut link, second, PRESENT);
     assert_eq!(reported(&mut link).len(), 1);
-}
-
-#[test]
-fn an_older_member_confirms_a_claim_by_registering_its_watch() {
-    let (mut link, session) = link_with_session();
-    move_to(&mut link, session, member_of_0_5());
-    let claim = track(&mut link, session);
-    // The registration of an unrelated watch must not confirm the claim.
-    establish(&mut link, node_watch(1));
-    assert_eq!(link.next_claim_update(), None);
-    tell(&mut link, claim, armed(5));
-    assert_eq!(link.next_claim_update(), Some((WatchId(claim), ClaimStatus::Present)));
-}
-
-#[test]
-fn the_rate_limit_of_an_older_member_does_not_hold_back_renewals() {
-    let (mut link, session) = link_with_session();
-    let number = hold(&mut link, session);
-    move_to(&mut link, session, member_of_0_5());
-    assert!(!is_renewed(&mut link));
-    // The member allows one request per second, and refuses the watch that stands for the claim.
-    // The renewal cannot wait for the retries, which for many claims could outlast the lease.
-    tell(&mut link, number, ServerPayload::Refused(rate_limited(session, 1, SECOND)));
-    assert!(is_renewed(&mut link));
-}
-
-#[test]
-fn requests_do_not_wait_for_a_claim_that_was_catching_up_on_an_older_member() {
-    let (mut link, session) = link_with_session();
-    let claim = hold(&mut link, session);
-    move_to(&mut link, session, member_of_0_5());
-    // The write has sequence number 1, and waits for the claim's watch until the next move.
-    let write = session_write(&mut link, session, 1);
-    assert_eq!(numbers_of(&move_session(&mut link, session)), [claim, write]);
 }
 
 #[test]

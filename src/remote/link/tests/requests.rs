@@ -311,18 +311,6 @@ fn an_admin_request_starts_over_on_the_next_member_and_reports_its_error() {
 }
 
 #[test]
-fn the_loads_are_requested_only_from_a_member_that_can_decode_the_request() {
-    // Version 4 of the protocol has added the report of the load of a member's clients.
-    for (version, is_sent) in [(3, false), (4, true)] {
-        let mut link = link();
-        link.admin_request(AdminRequest::Loads);
-        let sent = connect_to(&mut link, MemberState { version, ..member_at(0) });
-        assert_eq!(sent.len(), usize::from(is_sent));
-        assert_eq!(matches!(link.next_event(), Some(LinkEvent::Refused(..))), !is_sent);
-    }
-}
-
-#[test]
 fn only_the_abandoned_reads_are_forgotten_while_no_member_is_connected() {
     let mut link = link();
     let abandoned_write = write(&mut link, 1);

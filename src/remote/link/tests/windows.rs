@@ -58,18 +58,15 @@ fn fewer_requests_are_in_flight_than_stop_a_member_from_reading() {
 }
 
 #[test]
-fn only_a_member_that_knows_windows_is_sent_their_ends() {
-    // Version 4 of the protocol has introduced windows. The link sends one end when it connects,
-    // and another after the chunk.
-    for (version, count) in [(3, 0), (4, 2)] {
-        let mut link = link();
-        link.connected();
-        tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
-        tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
-        let is_end =
-            |message: &ClientMessage| matches!(message.what, ClientPayload::ReceiveWindowEnd(_));
-        assert_eq!(all_sent(&mut link).into_iter().filter(is_end).count(), count);
-    }
+fn the_end_of_the_window_precedes_the_first_request_and_moves_with_the_received_data() {
+    let mut link = link();
+    write(&mut link, 1);
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(member("a", 1, &[])));
+    tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
+    let sent = payloads(&mut link);
+    use ClientPayload::{ReceiveWindowEnd, Request};
+    assert!(matches!(sent[..], [ReceiveWindowEnd(_), Request(_), ReceiveWindowEnd(_)]), "{sent:?}");
 }
 
 #[test]
@@ -79,8 +76,6 @@ fn a_short_ttl_shortens_the_window_from_the_member() {
         let mut link = link();
         let session = open_session(&mut link, ttl, Duration::ZERO);
         link.keep_alive(session, 1, 0).unwrap();
-        // This is the first version of the protocol with windows.
-        link.member_version = 4;
         link.open_receive_window();
         let mut window = 0;
         for frames in 1..=50 {
@@ -223,9 +218,9 @@ fn no_write_overtakes_a_watch_that_starts_when_it_arrives() {
     }
 }
 
-/// Tracks a claim, fails over to a member of `version`, and confirms the attachment and a
-/// keep-alive. Returns the link and the number of the claim.
-fn claim_after_a_failover(version: u32) -> (Link, u64) {
+/// Tracks a claim, fails over, and confirms the attachment and a keep-alive. Returns the link and
+/// the number of the claim.
+fn claim_after_a_failover() -> (Link, u64) {
     let mut link = link();
     let session = open_session(&mut link, TTL, Duration::ZERO);
     let claim = Claim { session, path: path("/a"), as_of: Zxid::ZERO };
@@ -233,7 +228,7 @@ fn claim_after_a_failover(version: u32) -> (Link, u64) {
     tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Present));
     link.claim_updates.clear();
     link.connected();
-    tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
+    tell(&mut link, 0, ServerPayload::State(member("a", 1, &[])));
     let attach = all_sent(&mut link).pop().unwrap().number;
     let lineage = Lineage::from_bytes([1; 16]);
     let attachment = Attachment { session, epoch: 2, ttl: TTL, until: MS, last_seq: 0, lineage };
@@ -246,7 +241,7 @@ fn claim_after_a_failover(version: u32) -> (Link, u64) {
 #[test]
 fn a_new_attachment_is_reported_only_after_the_check_of_its_claims() {
     for status in [ClaimStatus::Present, ClaimStatus::Removed] {
-        let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
+        let (mut link, claim) = claim_after_a_failover();
         assert!(matches!(all_sent(&mut link)[0].what, ClientPayload::Claim(_)));
         assert!(!is_renewed(&mut link));
         tell(&mut link, claim, ServerPayload::ClaimChecked(status));
@@ -281,20 +276,10 @@ fn another_attachment_on_the_same_connection_checks_the_claims_again_and_nothing
 
 #[test]
 fn a_member_that_cannot_check_a_claim_is_left_without_a_renewal() {
-    let (mut link, claim) = claim_after_a_failover(PROTOCOL_VERSION);
+    let (mut link, claim) = claim_after_a_failover();
     tell(&mut link, claim, ServerPayload::ClaimChecked(ClaimStatus::Detached));
     assert!(link.reason_to_leave().is_some() && !is_renewed(&mut link));
     assert_eq!(link.next_claim_update(), None);
-}
-
-#[test]
-fn an_older_member_extends_a_claim_only_after_its_watch_has_caught_up() {
-    // A member of version 4 cannot check a claim, so the link watches the claim's znode instead.
-    let (mut link, claim) = claim_after_a_failover(4);
-    assert!(matches!(all_sent(&mut link)[0].what, ClientPayload::Watch { is_claim: true, .. }));
-    assert!(!is_renewed(&mut link));
-    tell(&mut link, claim, ServerPayload::Progress(Zxid::ZERO));
-    assert!(is_renewed(&mut link));
 }
 
 #[test]

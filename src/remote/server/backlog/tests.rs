@@ -19,22 +19,14 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
-/// Returns the backlog of a current client, with the watch 1 and an unlimited receive window. A
-/// default backlog stands for an old client, which takes no parts and sends no window.
+/// Returns the backlog of a client with the watch 1 and an unlimited receive window.
 fn backlog() -> ConnectionBacklog {
     let mut backlog = ConnectionBacklog::default();
     let watch = Watch::of(Filter::Node(Path::root()), 1);
     receive(
         &mut backlog,
         1,
-        ClientPayload::Watch {
-            watch,
-            content: false,
-            in_parts: true,
-            is_claim: false,
-            takes_edits: false,
-            takes_reports: false,
-        },
+        ClientPayload::Watch { watch, content: false, takes_edits: false, takes_reports: false },
     );
     receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(u64::MAX));
     backlog
@@ -165,29 +157,6 @@ fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
 }
 
 #[test]
-fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
-    let mut backlog = backlog();
-    // A client of release 0.5 tracks its claim with a watch, here number 2.
-    let watch = Watch::of(Filter::Node(Path::root()), 1);
-    receive(
-        &mut backlog,
-        2,
-        ClientPayload::Watch {
-            watch,
-            content: false,
-            in_parts: true,
-            is_claim: true,
-            takes_edits: false,
-            takes_reports: false,
-        },
-    );
-    backlog.push(deletion(1, 1, 1));
-    backlog.push(ServerMessage { number: 2, ..deletion(2, 1, 1) });
-    backlog.push(renewal(9));
-    assert_eq!(sent(&mut backlog), [2, 9, 1]);
-}
-
-#[test]
 fn the_removal_of_a_claim_passes_a_closed_window_ahead_of_the_next_confirmation() {
     let mut backlog = backlog();
     receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(0));
@@ -213,17 +182,6 @@ fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
     backlog.push(ServerMessage { number: 10, what });
     assert_eq!(sent(&mut backlog), [10]);
     assert!(backlog.takes_more());
-}
-
-#[test]
-fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
-    // An old client does not say which watches stand for claims, so no event may be overtaken.
-    let mut backlog = ConnectionBacklog::default();
-    answer(&mut backlog, 2, 0, MIB);
-    answer(&mut backlog, 3, 0, MIB);
-    backlog.push(deletion(1, 1, 1));
-    backlog.push(renewal(9));
-    assert_eq!(sent(&mut backlog), [2, 3, 1, 9]);
 }
 
 #[test]
@@ -267,17 +225,10 @@ fn events_without_data_count_against_the_limit() {
     assert!(queued.is_some_and(|transactions| transactions > 100), "{queued:?}");
 }
 
-/// Returns the request for a watch of `caller`, which stands for no claim and takes no edits.
+/// Returns the request for a watch of `caller`, which takes no edits.
 fn watch_of(caller: Caller) -> ClientPayload {
     let watch = Watch { caller, ..Watch::of(Filter::Node(Path::root()), 1) };
-    ClientPayload::Watch {
-        watch,
-        content: false,
-        in_parts: true,
-        is_claim: false,
-        takes_edits: false,
-        takes_reports: false,
-    }
+    ClientPayload::Watch { watch, content: false, takes_edits: false, takes_reports: false }
 }
 
 fn all_messages(backlog: &mut ConnectionBacklog) -> Vec<ServerPayload> {
@@ -325,15 +276,11 @@ fn nothing_is_kept_of_a_request_that_was_answered_or_of_a_watch_that_has_ended()
     answer(&mut backlog, 2, 7, 1);
     let caller = Caller::Session(SessionId::new(7).unwrap());
     for number in [3, 4] {
-        let mut request = watch_of(caller.clone());
-        if let ClientPayload::Watch { is_claim, .. } = &mut request {
-            *is_claim = true;
-        }
-        receive(&mut backlog, number, request);
+        receive(&mut backlog, number, watch_of(caller.clone()));
     }
     receive(&mut backlog, 3, ClientPayload::Unwatch);
     backlog.push(ServerMessage { number: 4, what: ServerPayload::WatchEnded(WatchEnd::Fired) });
-    assert!(backlog.sessions.is_empty() && backlog.claim_watches.is_empty());
+    assert!(backlog.sessions.is_empty());
 }
 
 /// Sends a change of a value with many lines to the watch `number`. Returns whether it is edited.
@@ -407,19 +354,6 @@ fn long_paths(mebibytes: usize) -> Vec<Event> {
     let ServerPayload::Events { events, .. } = deletion(1, 1, 0).what else { unreachable!() };
     let path = Path::new(&format!("/{}", "x".repeat(1_023))).unwrap();
     vec![Event { path, ..events[0].clone() }; mebibytes << 10]
-}
-
-#[test]
-fn a_client_that_takes_no_parts_gets_a_transaction_whole_and_has_no_exemption_for_data() {
-    // For such a client, the paths of a transaction count as at most an eighth of the limit, but
-    // its data counts in full.
-    let mut backlog = ConnectionBacklog::default();
-    let what = ServerPayload::Events { zxid: Zxid::new(1), events: long_paths(40).into() };
-    backlog.push(ServerMessage { number: 1, what });
-    assert!(!backlog.has_too_many_events(), "any transaction of paths must pass");
-    assert!(matches!(all_messages(&mut backlog)[..], [ServerPayload::Events { .. }]));
-    backlog.push(deletion(2, 33, MIB));
-    assert!(backlog.has_too_many_events());
 }
 
 #[test]

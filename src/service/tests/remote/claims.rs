@@ -13,12 +13,10 @@ use crate::{
     driver::tests::Testbed,
     op::{Acl, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
-    remote::{PROTOCOL_VERSION, ServerMessage, ServerPayload},
+    remote::{ServerMessage, ServerPayload},
     request::{Claim, ClaimStatus, Endpoint as _, Request},
 };
 
-/// The version of the protocol in which a client tracks a claim with a watch.
-const WATCHING_VERSION: u32 = 4;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A client with two locks in one session, of which a test takes the first away.
@@ -30,15 +28,14 @@ struct Holder {
 }
 
 impl Holder {
-    /// Connects with this `version` of the protocol. The history keeps only 8 changes, and the
-    /// session may make only 5 requests per second, in bursts of 5. Both limits can make a member
-    /// refuse a watch, and must not keep the holder from learning of a removal.
-    fn new(version: u32) -> Self {
+    /// The history keeps only 8 changes, and the session may make only 5 requests per second, in
+    /// bursts of 5. Both limits can make a member refuse a watch, and must not keep the holder from
+    /// learning of a removal.
+    fn new() -> Self {
         let testbed = Testbed::configured(|config| {
             config.limits(Limits { history_count_max: 8, ..Limits::default() }).session_rate(5, 5)
         });
         let mut out = RemoteClient::of(testbed);
-        out.version = version;
         let session = out.session(12);
         let [removed, kept] = ["/removed", "/kept"].map(|at| {
             let mut acquire = session.lock(&path(at));
@@ -80,7 +77,7 @@ fn is_a_reply(message: &ServerMessage) -> bool {
 
 #[test]
 fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch_arrives() {
-    let mut holder = Holder::new(PROTOCOL_VERSION);
+    let mut holder = Holder::new();
     holder.out.loses = is_of_a_watch;
     let promised = holder.removed.state();
     holder.remove();
@@ -89,7 +86,7 @@ fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch
 
 #[test]
 fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_first() {
-    let Holder { mut out, session, removed, kept } = Holder::new(PROTOCOL_VERSION);
+    let Holder { mut out, session, removed, kept } = Holder::new();
     let leader = out.testbed.leader();
     // The client moves to a follower, which can be paused while the others go on.
     let member = leader % 3 + 1;
@@ -120,43 +117,39 @@ fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_fi
 
 #[test]
 fn a_new_attachment_does_not_extend_a_claim_whose_removal_has_left_the_history() {
-    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
-        let mut holder = Holder::new(version);
-        holder.out.go_offline();
-        let promised = holder.removed.state();
-        holder.remove();
-        let writer = holder.out.testbed.client(1);
-        // These are more changes than the history keeps.
-        for _ in 0..20 {
-            holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
-        }
-        // The response to a read could wait behind any amount of data, so the holder must learn of
-        // the removal without one.
-        holder.out.loses = is_a_reply;
-        holder.out.go_online();
-        holder.assert_only_the_removed_lock_ends(promised);
+    let mut holder = Holder::new();
+    holder.out.go_offline();
+    let promised = holder.removed.state();
+    holder.remove();
+    let writer = holder.out.testbed.client(1);
+    // These are more changes than the history keeps.
+    for _ in 0..20 {
+        holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
     }
+    // The response to a read could wait behind any amount of data, so the holder must learn of
+    // the removal without one.
+    holder.out.loses = is_a_reply;
+    holder.out.go_online();
+    holder.assert_only_the_removed_lock_ends(promised);
 }
 
 #[test]
 fn a_holder_that_may_not_read_its_claim_learns_of_its_removal() {
-    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
-        let mut holder = Holder::new(version);
-        let only_admin =
-            Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
-        let operator = holder.out.testbed.client(1);
-        holder.out.wait(operator.set_acl(&holder.removed.fence().path, only_admin, None)).unwrap();
-        let promised = holder.removed.state();
-        holder.remove();
-        holder.assert_only_the_removed_lock_ends(promised);
-    }
+    let mut holder = Holder::new();
+    let only_admin =
+        Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+    let operator = holder.out.testbed.client(1);
+    holder.out.wait(operator.set_acl(&holder.removed.fence().path, only_admin, None)).unwrap();
+    let promised = holder.removed.state();
+    holder.remove();
+    holder.assert_only_the_removed_lock_ends(promised);
 }
 
 /// The response that reports a new claim can arrive long after its eviction, and after renewals.
 #[test]
 fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_granted() {
     for is_replaced in [false, true] {
-        let Holder { mut out, session, .. } = Holder::new(PROTOCOL_VERSION);
+        let Holder { mut out, session, .. } = Holder::new();
         out.run(2 * SECOND);
         let at = path("/partition");
         let created = out.wait(session.create(&at, "", CreateMode::Ephemeral)).unwrap();
@@ -174,32 +167,30 @@ fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_g
 
 #[test]
 fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_gone() {
-    for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
-        let Holder { mut out, session, removed, kept } = Holder::new(version);
-        // The status counts each tracked claim as a watch.
-        let tracked = |out: &mut RemoteClient| -> usize {
-            out.run(SECOND);
-            out.testbed.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
-        };
-        assert_eq!(tracked(&mut out), 2);
-        out.wait(removed.release()).unwrap();
-        assert_eq!(tracked(&mut out), 1);
-        out.go_offline();
-        assert_eq!(tracked(&mut out), 0);
-        out.go_online();
-        assert_eq!(tracked(&mut out), 1);
-        assert!(held(kept.state()));
-        // Attaching the session through another client takes it away from the remote one.
-        let key = session.key();
-        let _moved = out.wait(out.testbed.client(3).attach(key)).unwrap();
-        assert_eq!(tracked(&mut out), 0);
-        assert_eq!(kept.state(), State::Lost);
-    }
+    let Holder { mut out, session, removed, kept } = Holder::new();
+    // The status counts each tracked claim as a watch.
+    let tracked = |out: &mut RemoteClient| -> usize {
+        out.run(SECOND);
+        out.testbed.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
+    };
+    assert_eq!(tracked(&mut out), 2);
+    out.wait(removed.release()).unwrap();
+    assert_eq!(tracked(&mut out), 1);
+    out.go_offline();
+    assert_eq!(tracked(&mut out), 0);
+    out.go_online();
+    assert_eq!(tracked(&mut out), 1);
+    assert!(held(kept.state()));
+    // Attaching the session through another client takes it away from the remote one.
+    let key = session.key();
+    let _moved = out.wait(out.testbed.client(3).attach(key)).unwrap();
+    assert_eq!(tracked(&mut out), 0);
+    assert_eq!(kept.state(), State::Lost);
 }
 
 #[test]
 fn a_member_tracks_only_the_znodes_of_the_session_and_each_of_them_once() {
-    let Holder { mut out, session, kept, removed: _removed } = Holder::new(PROTOCOL_VERSION);
+    let Holder { mut out, session, kept, removed: _removed } = Holder::new();
     let other = out.session(12);
     let mut status_for = |session: &Session| {
         let claim = Claim { session: session.id(), path: kept.fence().path, as_of: kept.token() };

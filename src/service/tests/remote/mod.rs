@@ -10,6 +10,7 @@ mod claims;
 mod failover;
 mod followers;
 mod observers;
+mod old_members;
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,8 +30,8 @@ use crate::{
     op::{Identities, Identity},
     recipes::State,
     remote::{
-        ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, PROTOCOL_VERSION, RemoteQueue,
-        ServerMessage, ServerPayload,
+        ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, RemoteQueue, ServerMessage,
+        ServerPayload,
     },
     request::Unknown,
     service::Service,
@@ -67,9 +68,6 @@ pub(super) struct RemoteClient {
     who: Identities,
     /// Whether the connection silently drops everything.
     is_black_hole: bool,
-    /// The version of the protocol that the members appear to have, and that the client therefore
-    /// uses.
-    version: u32,
     /// The messages that the client has received.
     pub(super) told: Vec<ServerMessage>,
 }
@@ -103,19 +101,7 @@ impl RemoteClient {
         let (lines, told) = (0, Vec::new());
         let (loses, is_black_hole): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
         let who = Identities::none();
-        Self {
-            testbed,
-            host,
-            client,
-            line: None,
-            lines,
-            members,
-            loses,
-            who,
-            is_black_hole,
-            version: PROTOCOL_VERSION,
-            told,
-        }
+        Self { testbed, host, client, line: None, lines, members, loses, who, is_black_hole, told }
     }
 
     fn now(&self) -> Duration {
@@ -175,10 +161,7 @@ impl RemoteClient {
         if let Some(line) = self.line.take() {
             let mut tells = Vec::new();
             line.remote_queue.outgoing.take(&mut tells);
-            for (number, mut tell) in tells {
-                if let ServerPayload::State(state) = &mut tell.what {
-                    state.version = self.version;
-                }
+            for (number, tell) in tells {
                 if number == line.number && !self.is_black_hole && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
                     tell.put(&mut frame);
@@ -192,11 +175,7 @@ impl RemoteClient {
         // The argument is the size of a frame at most, and any generous value would do.
         while let Some(frame) = self.host.link.send(1 << 20) {
             let asks = ClientMessage::all(frame).map(|ask| {
-                let mut ask = ask.expect("it was written by a link");
-                if let ClientPayload::Watch { takes_reports, .. } = &mut ask.what {
-                    // A member of an earlier version does not know this field.
-                    *takes_reports &= self.version >= 6;
-                }
+                let ask = ask.expect("it was written by a link");
                 ConnectionEvent::Message(Box::new(ask))
             });
             let asks: Vec<ConnectionEvent> = asks.collect();
@@ -632,7 +611,12 @@ fn a_member_survives_any_input_from_a_client() {
         number: 1,
         remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})),
     };
-    out.connection_events(&line, vec![ConnectionEvent::Connected(Identities::none())]);
+    let window = ClientMessage::unnumbered(ClientPayload::ReceiveWindowEnd(u64::MAX));
+    let opening = vec![
+        ConnectionEvent::Connected(Identities::none()),
+        ConnectionEvent::Message(Box::new(window)),
+    ];
+    out.connection_events(&line, opening.clone());
     // The seed is arbitrary, and so is the id of the queue above, which no other connection has.
     let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
     let mut below = |n: usize| draw.index(n);
@@ -646,11 +630,15 @@ fn a_member_survives_any_input_from_a_client() {
             let at = below(frame.len());
             frame[at] ^= 1 << below(8);
         }
-        let read = ClientMessage::all(frame.freeze()).flatten();
-        let connection_events: Vec<_> =
-            read.map(|ask| ConnectionEvent::Message(Box::new(ask))).collect();
-        taken += connection_events.len();
-        out.connection_events(&line, connection_events);
+        for ask in ClientMessage::all(frame.freeze()).flatten() {
+            let is_refused = ask.what == ClientPayload::ObsoleteWatch;
+            taken += 1;
+            out.connection_events(&line, vec![ConnectionEvent::Message(Box::new(ask))]);
+            // The member would ignore all further messages.
+            if is_refused {
+                out.connection_events(&line, opening.clone());
+            }
+        }
         if below(20) == 0 {
             out.step();
             line.remote_queue.outgoing.take(&mut told);

@@ -246,11 +246,11 @@ fn only_its_session_changes_a_record_and_the_member_tells_the_ttl() {
     }
     let (_, stat) = test.fleet.wait(other.client().get(&report, Consistency::Local)).unwrap();
     let ttl = ttl_to_await(other.client(), stat.owner.unwrap());
-    assert_eq!(test.fleet.wait(ttl), Ok(Some(Service::TTL)));
+    assert_eq!(test.fleet.wait(ttl), Ok(Service::TTL));
 
     let ended = session.id().lease();
     test.fleet.wait(session.close()).unwrap();
-    assert_eq!(test.fleet.wait(ttl_to_await(other.client(), ended)), Ok(Some(Duration::ZERO)));
+    assert_eq!(test.fleet.wait(ttl_to_await(other.client(), ended)), Ok(Duration::ZERO));
 }
 
 #[test]
@@ -264,12 +264,12 @@ fn an_eviction_awaits_the_promise_from_before_a_session_was_shortened() {
     let term = terms.last();
     let claim = fleet.wait(fleet.client(0).exists(&term.fence().path, Consistency::Local));
     let lease = claim.unwrap().unwrap().owner.unwrap();
-    let ttl = fleet.wait(ttl_to_await(&fleet.client(1), lease)).unwrap().unwrap();
+    let ttl = fleet.wait(ttl_to_await(&fleet.client(1), lease)).unwrap();
     let crate::client::LeaseState::Held { until } = term.state() else { panic!("it is held") };
     let promised = until - fleet.client(0).now();
     assert!(promised > SECOND && ttl >= promised, "{ttl:?} does not cover {promised:?}");
     fleet.run_for(3 * SECOND);
-    assert_eq!(fleet.wait(ttl_to_await(&fleet.client(1), lease)), Ok(Some(500 * MS)));
+    assert_eq!(fleet.wait(ttl_to_await(&fleet.client(1), lease)), Ok(500 * MS));
 }
 
 #[test]

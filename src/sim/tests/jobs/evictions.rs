@@ -72,25 +72,18 @@ fn an_eviction_that_an_acl_denies_fails() {
 
 /// Taking a timeout for the end of the lease would let an eviction skip its wait.
 #[test]
-fn the_ttl_of_a_lease_is_unknown_if_either_read_times_out() {
-    // For a lease that has ended, `ttl_to_await` reads the lease and then its znodes. The link is
-    // cut after this many of the two reads have been answered.
-    for answered in [0, 1] {
-        let mut fleet = sole_member();
-        let remote = add_remote_client(&mut fleet);
-        let client = fleet.client(remote);
-        let session = fleet.wait(client.open_session(TTL)).unwrap();
-        let lease = session.id().lease();
-        fleet.wait(session.close()).unwrap();
-        fleet.run_for(PROMPT);
+fn the_ttl_of_a_lease_is_unknown_if_its_read_times_out() {
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    let client = fleet.client(remote);
+    let session = fleet.wait(client.open_session(TTL)).unwrap();
+    let lease = session.id().lease();
+    fleet.wait(session.close()).unwrap();
+    fleet.run_for(PROMPT);
 
-        let requests = || client.shared().test_hooks.submitted.lock().all;
-        let before = requests();
-        let ttl = fleet.spawn(ttl_to_await(&client, lease));
-        fleet.until(|| requests() > before + answered);
-        fleet.cluster.cut(fleet.nodes[0], fleet.nodes[remote]);
-        // The request timeout is 10 s.
-        fleet.expect(Duration::ZERO..=11 * SECOND, || ttl.is_finished());
-        assert!(ttl.take().unwrap_err().is_transient());
-    }
+    fleet.cluster.cut(fleet.nodes[0], fleet.nodes[remote]);
+    let ttl = fleet.spawn(ttl_to_await(&client, lease));
+    // The request timeout is 10 s.
+    fleet.expect(Duration::ZERO..=11 * SECOND, || ttl.is_finished());
+    assert!(ttl.take().unwrap_err().is_transient());
 }

@@ -46,9 +46,8 @@ impl Call {
         let client = self.service.client();
         let (_, claim) = client.get(path, Consistency::Linearizable).await?;
         let Some(owner) = claim.owner else { return Ok(()) };
-        // An eviction keeps the next holder out until the owner's lease has run out. Only a member
-        // of an old release cannot report that time.
-        let ttl = ttl_to_await(client, owner).await?.expect("all members have this release");
+        // An eviction keeps the next holder out until the owner's lease has run out.
+        let ttl = ttl_to_await(client, owner).await?;
         // `Place` is for the claims of all other recipes. The czxid keeps the eviction from hitting
         // a later znode at that path.
         let eviction = match resource {
