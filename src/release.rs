@@ -16,47 +16,18 @@ pub struct Release {
 }
 
 impl Release {
-    /// Release 0.1, which does not announce its version.
+    /// Release 0.1, whose rules the initial state of a new cluster has.
     pub(crate) const FIRST: Self = Self { major: 0, minor: 1 };
 
-    /// Adds paths and transactions above the limits of 0.1 (see below), and changeable limits.
-    pub(crate) const V0_2: Self = Self { major: 0, minor: 2 };
-
-    /// Adds [`Op::Put`](crate::Op::Put), [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent) and
-    /// the list of a restored cluster's predecessors.
-    pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
-
-    /// Adds lists and deletions of a range of children, reads and guards that accept a missing
-    /// znode, puts under a lease, and more than 64 guards in a transaction.
-    pub(crate) const V0_4: Self = Self { major: 0, minor: 4 };
-
-    /// Adds `Op::PutWithTtl` and `Check::Unwritten`. A znode that a put moves to another lease
-    /// keeps counting its versions.
-    pub(crate) const V0_5: Self = Self { major: 0, minor: 5 };
-
-    /// Deletes TTL znodes and containers one tick after they are due, which is the safety margin
-    /// that sessions and leases have too. A lock creates its parents together with its znode.
-    pub(crate) const V0_6: Self = Self { major: 0, minor: 6 };
-
-    /// Adds the automatic recovery of a cluster with an anchor.
-    pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
-
-    /// Adds the entry that names the processes which may win a tie-break. The reply that a session
-    /// retains, in case a write is repeated, has a hash of the transaction. That hash tells a retry
-    /// from another use of its sequence number.
-    pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
-
-    /// Gives the containers of recipes a grace period again, which 0.8 had taken from them, and
-    /// adds the command that ends it early when there are too many. The deletion of a schedule also
-    /// deletes its inherited position.
-    pub(crate) const V0_9: Self = Self { major: 0, minor: 9 };
-
     /// The oldest release that can be a peer or a client, and the oldest rules under which a member
-    /// serves.
-    pub(crate) const FLOOR: Self = Self::V0_9;
+    /// serves. Earlier rules only replay what earlier releases have stored.
+    pub(crate) const FLOOR: Self = Self { major: 0, minor: 9 };
+
+    /// Release 0.10.
+    pub(crate) const V0_10: Self = Self { major: 0, minor: 10 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_9;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_10;
 
     /// The release of this build. Code that depends on a rule must name the release that introduced
     /// the rule, and never this constant, which changes with each release.
@@ -64,15 +35,6 @@ impl Release {
         major: parse_decimal(env!("CARGO_PKG_VERSION_MAJOR")),
         minor: parse_decimal(env!("CARGO_PKG_VERSION_MINOR")),
     };
-
-    /// The maximum path length that release 0.1 accepts.
-    pub(crate) const FIRST_PATH_BYTES_MAX: usize = 4096;
-
-    /// The maximum number of operations per transaction that release 0.1 accepts.
-    pub(crate) const FIRST_TXN_OPS_MAX: usize = 4096;
-
-    /// The maximum number of guards per transaction that releases before 0.4 accept.
-    pub(crate) const FIRST_GUARDS_MAX: usize = 64;
 
     /// Returns the newest rules that both this release and this build can apply.
     pub(crate) fn rules(self) -> Self {

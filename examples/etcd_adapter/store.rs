@@ -8,8 +8,6 @@ use std::time::Duration;
 use futures_util::{Stream, TryStreamExt};
 use quorate::{
     Bytes, Error, Path, Service, Zxid,
-    error::SubmitError,
-    options::Release,
     tree::{
         Check, Child, ChildRange, Content, Detail, EventKind, Field, Filter, Guard, LeaseId, List,
         Op, Outcome, Relation, Stat, Txn, Watch,
@@ -21,8 +19,6 @@ use quorate::{
 pub(crate) struct Store {
     service: Service,
     root: Path,
-    /// The rules that were in force when the store was opened.
-    rules: Release,
 }
 
 pub(crate) type Key = Vec<u8>;
@@ -62,7 +58,7 @@ pub(crate) enum Compare {
     Value(Key, Relation, Bytes),
     /// The key does not exist, or its value satisfies the relation.
     AbsentOrValue(Key, Relation, Bytes),
-    /// An absent key has version 0. Any other number needs the rules of release 0.5.
+    /// An absent key has version 0.
     Version(Key, Relation, u64),
     /// The key exists, and was last put at this revision.
     Modified(Key, Zxid),
@@ -114,8 +110,7 @@ impl Store {
     /// Opens the store at `root`, which is created if necessary.
     pub(crate) async fn open(service: Service, root: Path) -> Result<Self, Error> {
         service.create(&root, "").await?;
-        let rules = service.client().status().await?.release;
-        Ok(Self { service, root, rules })
+        Ok(Self { service, root })
     }
 
     /// Reads up to `limit` entries from one snapshot. Also returns its revision. For all entries,
@@ -197,11 +192,6 @@ impl Store {
             Compare::AbsentOrValue(_, is, to) => or_absent(Check::Value { is, to }),
             Compare::Version(_, Relation::Less, 0) => version(Relation::Less, 0),
             Compare::Version(_, is, 0) => Check::Exists(is != Relation::Equal),
-            // Under earlier rules, a change of lease resets the version, so every claim would win.
-            Compare::Version(..) if self.rules < VERSIONS_CONTINUE => {
-                let needed = VERSIONS_CONTINUE;
-                return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() }.into());
-            }
             // A znode's first version is 0.
             Compare::Version(_, is @ (Relation::Less | Relation::NotEqual), to) => {
                 or_absent(version(is, to - 1))
@@ -284,7 +274,5 @@ fn key(name: &str) -> Key {
     Path::decode_key(name).expect("only the store writes below its root")
 }
 
-/// The rules from which a key keeps counting its versions when its lease changes.
-const VERSIONS_CONTINUE: Release = Release { major: 0, minor: 5 };
 /// The number of events that a watch buffers.
 const WATCH_BUFFER: u32 = 1_024;

@@ -48,7 +48,7 @@ macro_rules! settings {
         /// |---|---|
         /// | members, including learners | 64 |
         /// | length of a path | 65,535 bytes |
-        /// | guards of a transaction | 128; 64 before the rules of 0.4 |
+        /// | guards of a transaction | 128 |
         /// | total length of the paths of the parents that one transaction creates | 4 MiB |
         /// | one page of children | 1,024 children; a page also ends after 1 MiB |
         /// | entries of an ACL | 64 |

@@ -158,8 +158,7 @@ impl Config {
     /// `backup` is the [`chunks`](crate::node::Image::chunks) of an image taken from a member of
     /// any cluster. The intervals must be those stored in the backup, and the limits stored in it
     /// apply to the new cluster. Once restored, the storage can be reopened with the same backup,
-    /// or without one (using `founding`). The new cluster starts under the rules of release 0.3, so
-    /// members of earlier releases cannot be part of it.
+    /// or without one (using `founding`).
     ///
     /// Stop all remaining members of the old cluster and remove their storage first, or clients may
     /// write to both. If old storage may return, also give the new cluster a different id.
@@ -393,9 +392,7 @@ impl ConfigBuilder {
     /// details.
     ///
     /// This option also allows short sessions in the cluster permanently, so that remote clients
-    /// can use `Service::with_fast_takeover`. That needs the rules of 0.5. Until the cluster's
-    /// upgrade is finished, a session has the minimum TTL, and a warning is logged. After the
-    /// upgrade, the TTL is shortened without interrupting the session.
+    /// can use `Service::with_fast_takeover`.
     #[doc(alias = "short_ttl", alias = "failover_time")]
     pub fn fast_takeover(mut self, ttl: Duration) -> Self {
         self.config.fast_takeover = Some(ttl);
@@ -469,7 +466,7 @@ impl ConfigBuilder {
     ///
     /// Larger frames are then sent in pieces, and the receiver reassembles them. **Set this if the
     /// transport has any limit.** A single frame can exceed 5 MB, and one that never arrives stalls
-    /// all later writes. Members may have different limits, but all must run release 0.3 or later.
+    /// all later writes. Members may have different limits.
     #[doc(alias("mtu", "max_message_size", "fragment"))]
     pub fn frame_bytes_max(mut self, bytes: usize) -> Self {
         self.config.frame_bytes_max = Some(bytes);

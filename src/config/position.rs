@@ -79,8 +79,7 @@ impl StoredPosition {
         Some(Self::from_body(key, *flag == 1, body))
     }
 
-    /// Returns `data`, followed by the ancestors and their count if there are any. Release 0.8
-    /// ignores what follows the data, and copies it with the position.
+    /// Returns `data`, followed by the ancestors and their count if there are any.
     pub(crate) fn body(&self) -> Vec<u8> {
         let mut body = self.data.to_vec();
         if !self.ancestors.is_empty() {

@@ -67,7 +67,7 @@ impl Confirmation {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MembershipEntry {
     pub(super) change: Option<MembershipChange>,
-    /// `Some` only once the cluster has finished its upgrade to release 0.8.
+    /// The confirmation of an offer for a tie-break, if the entry has one.
     pub(super) confirmation: Option<Confirmation>,
     /// The opaque value by which the requester of the change recognizes it.
     pub(super) context: Bytes,

@@ -38,7 +38,6 @@ impl Consensus {
     }
 
     /// Returns the index after which some member lacks entries. It is 0 if no leader has sent it.
-    /// Leaders before release 0.4 never do.
     pub(crate) fn needed_after(&self) -> u64 {
         self.needed_after
     }

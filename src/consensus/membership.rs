@@ -96,8 +96,7 @@ pub(crate) enum MembershipChange {
     AddLearner(NodeId),
     /// Promotes a learner to voter.
     Promote(NodeId),
-    /// Demotes a voter to learner. Allowed only once the cluster has finished its upgrade to
-    /// release 0.3.
+    /// Demotes a voter to learner.
     Demote(NodeId),
     /// Removes a member permanently.
     Remove(NodeId),

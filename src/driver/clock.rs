@@ -91,8 +91,8 @@ impl SystemClock {
 ///
 /// If the caller's clock falls behind, the host runs on this one instead (docs/embedding.md, "The
 /// clock"). This clock is never set back, so the lost time counts against every earlier lease. A
-/// caller's clock that runs fast is not corrected, because programs written for earlier releases
-/// pass virtual time, which may run at any speed. It is only [detected](Self::take_is_fast).
+/// caller's clock that runs fast is not corrected, because a test may pass virtual time, which
+/// runs at any speed. It is only [detected](Self::take_is_fast).
 #[derive(Debug)]
 pub(super) struct TurnClock {
     /// `None` until the first turn.

@@ -158,7 +158,7 @@ pub(super) fn entries() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Returns a command with the operations and the guard of release 0.4.
+/// Returns a command with ranges, leased puts and a guard that accepts a missing znode.
 fn ranges(session: SessionId, path: Path) -> Bytes {
     let check = Check::AbsentOr(Box::new(Check::Exists(true)));
     let txn = Txn::all([

@@ -39,9 +39,6 @@ impl Location {
     }
 
     /// Returns the name by which an operator knows the instance.
-    ///
-    /// An instance of release 0.2 has no field for a founder address, and announces its founder
-    /// address as `address`.
     pub(super) fn name(&self) -> &String {
         self.founder.as_ref().unwrap_or(&self.address)
     }
@@ -148,13 +145,11 @@ impl Directory {
     }
 
     /// Formats the `MEMBERS` file. Each member's line has its id, its boot counter, its address,
-    /// and any founder address. Release 0.2 reads the first three of these.
+    /// and any founder address.
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
         for (id, location) in &self.locations {
-            // The boot is written as at least 1, because after a downgrade, release 0.2 would not
-            // probe an entry with boot 0.
-            let _ = write!(text, "{id} {} {}", location.boot.max(1), location.address);
+            let _ = write!(text, "{id} {} {}", location.boot, location.address);
             if let Some(founder) = &location.founder {
                 text.extend([" ", founder]);
             }
@@ -242,10 +237,10 @@ mod tests {
         directory.set(id(1), Location { founder, ..location("[::1]:2", 1) });
         directory.set_lineage(lineage);
         let text = directory.to_text();
-        assert!(text.starts_with("1 1 [::1]:2 a:1\n"), "0.2 reads the first three words: {text}");
+        assert!(text.starts_with("1 1 [::1]:2 a:1\n"), "{text}");
         let mut intact = Directory::default();
         intact.load(&text);
-        assert_eq!(intact.to_text(), text);
+        assert_eq!(intact.to_text(), text.replacen("1 1 ", "1 0 ", 1));
 
         for bit in 0..text.len() * 8 {
             let mut bytes = text.clone().into_bytes();

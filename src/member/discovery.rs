@@ -33,8 +33,7 @@ pub(super) enum Decision {
 /// An existing cluster, as its members describe it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cluster {
-    /// `None` if no member has named it: one of release 0.2 never does, and one that is starting
-    /// has not done so yet.
+    /// `None` if no member has named it yet, because they are starting.
     pub(super) lineage: Option<Lineage>,
     /// The ids that the members list.
     pub(super) members: BTreeSet<NodeId>,
@@ -131,7 +130,7 @@ fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bo
 fn are_in_different_clusters(one: &Introduction, other: &Introduction) -> bool {
     match (one.lineage, other.lineage) {
         (Some(one), Some(other)) => one != other,
-        // A member of release 0.2 sends no lineage, so the lists of members must decide.
+        // A member that is starting sends no lineage, so the lists of members must decide.
         _ => !one.lists(other.id) && !other.lists(one.id),
     }
 }
@@ -332,10 +331,6 @@ impl Discovery<'_> {
 
     fn describe_address(&self, address: &str) -> String {
         match self.peers.result(address).map(|result| &result.responder) {
-            // Release 0.1 refuses probes, but names its member id.
-            Some(Responder::None(ProbeError { member: Some(_), .. })) => {
-                format!("{address} (a member of an earlier release runs there)")
-            }
             Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
             _ => format!("{address} (no member has responded yet)"),
         }

@@ -148,7 +148,7 @@ impl Prober {
             Ok(status) => {
                 // The status also repeats the controller's warnings. Those are added below instead,
                 // so that they appear even without a node.
-                warnings.clone_from(&status.certificate_warnings);
+                warnings.clone_from(&status.own_warnings);
                 self.check_ready(&status).map(|()| status.id)
             }
             Err(cause) => Err(cause),

@@ -1,7 +1,7 @@
 //! The message that instances exchange in a probe, in both directions, and its encoding
 //! (docs/design/instances.md, "Probes").
 //!
-//! Earlier releases read the same message, so some fields have older names on the wire: a *place*
+//! Release 0.9 reads the same message, so some fields have older names on the wire: a *place*
 //! is a [`PeerEntry`], and an *opening* is a boot counter.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -48,8 +48,7 @@ pub(super) struct Introduction {
     pub(super) founders: BTreeSet<String>,
     /// In a response, the source IP address of the request, from which the caller learns its own.
     pub(super) seen: String,
-    /// The lineage of the cluster that the sender belongs to or asks to join. Release 0.2 does not
-    /// send it.
+    /// The lineage of the cluster that the sender belongs to or asks to join.
     pub(super) lineage: Option<Lineage>,
     /// The clusters from which the sender's cluster was restored or rescued.
     pub(super) predecessors: BTreeSet<Lineage>,
@@ -76,7 +75,7 @@ pub(super) struct Introduction {
     pub(super) original: Option<String>,
     /// In a request to a founder address that no running member holds, that address. It invites the
     /// receiver to join as the founder at that address. The string is empty in other requests. The
-    /// field is `None` in responses, and from releases before 0.6.
+    /// field is `None` in responses.
     pub(super) vacancy: Option<String>,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
@@ -129,7 +128,7 @@ pub(super) struct PeerEntry {
     pub(super) location: Location,
     /// Whether the sender's node lists the peer as a member.
     pub(super) is_member: bool,
-    /// Whether that member has no vote. Releases before 0.9 never set this.
+    /// Whether that member has no vote.
     pub(super) is_learner: bool,
     /// Whether the peer is responsive and has caught up. Only a leader sets this.
     pub(super) is_synced: bool,

@@ -106,9 +106,8 @@ impl OwnAddress {
             return Location { founder, ..Location::at(address) };
         }
 
-        // A leader of release 0.2 treats the announced `address` as the claim to a founder address,
-        // and would take an IP address for the end of that claim. No address is therefore announced
-        // until this instance has found its founder address, or has probed them all.
+        // Peers know an instance without a founder address by its `address`. None is therefore
+        // announced until this instance has found its founder address, or has probed them all.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };

@@ -40,8 +40,8 @@ pub(super) struct ObservedMembership<'a> {
     pub(super) applicants: Vec<NodeId>,
     /// The desired number of voters, or 0 if the leader knows no founders.
     pub(super) founder_count: usize,
-    /// Whether the upgrade to release 0.3, which added demotions, is finished, and all reachable
-    /// voters list the same founders. A later leader with another list could undo a demotion.
+    /// Whether all reachable voters list the same founders. A later leader with another list could
+    /// undo a demotion.
     pub(super) may_demote: bool,
     /// Whether the cluster was restored from a backup, and does not serve until a majority of the
     /// founders vote. That keeps two restores of one backup from both serving.

@@ -13,12 +13,12 @@ use crate::{
     namespace::{
         digest,
         history::{Change, Parent},
+        session::FOREIGN_PATH_BYTES_MAX,
         tree::{New, Tree},
         znode::{Attributes, Special, Stamp, Value, Znode},
     },
     op::{Acl, Detail, EventKind, Identities, OpError, Outcome, Rights, Stat},
     path::Path,
-    release::Release,
 };
 
 /// The session and identities on whose behalf a transaction runs.
@@ -289,9 +289,9 @@ impl Tree {
             OpError::NoAuth { path, right } => {
                 let known = self.discoverable_prefix(top.as_str(), path.as_str(), who);
                 // A session reserves space for caching each reply. That space fits only a path from
-                // the request, or one within the 4,096 bytes that release 0.1 allows for a path. A
-                // longer path is replaced by `top`, which is from the request.
-                let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
+                // the request, or one within `FOREIGN_PATH_BYTES_MAX`. A longer path is replaced by
+                // `top`, which is from the request.
+                let is_long = known.len() > FOREIGN_PATH_BYTES_MAX;
                 let known = if is_long { top.as_str() } else { known };
                 OpError::NoAuth { path: Path::from_shared_checked(Arc::from(known)), right }
             }

@@ -51,14 +51,12 @@ impl Namespace {
             inherited: if start.recovery.is_some() { Some(start.inherited) } else { None },
             recovery: None,
         };
-        // `release` selects the *rules*: the release whose behaviour the state machine has. A
-        // survivor keeps its rules, so that an unfinished upgrade can still be rolled back. But an
-        // anchor needs those of 0.6, and automatic recovery those of 0.7: a member of 0.6 would go
-        // on serving while a recovery replaces its cluster.
+        // A survivor keeps its rules, so that an unfinished upgrade can still be rolled back. The
+        // first leader raises any that are below the floor.
         let rules = match (has_survivor, start.recovery) {
             (false, _) => founder.rules(),
-            (true, Some(_)) => Release::V0_7,
-            (true, None) => Release::V0_6,
+            (true, Some(_)) => super::rules::RECOVERY_SINCE,
+            (true, None) => super::rules::ANCHORS_SINCE,
         };
         state.release = state.release.max(rules);
         // Fencing tokens are zxids, and must exceed those of every predecessor.
@@ -133,7 +131,7 @@ impl Namespace {
     /// Applies `Command::SetRecovery`.
     pub(super) fn set_recovery(&mut self, wait: Option<RecoveryWait>) {
         let state = &mut self.state;
-        if state.ancestry.is_anchored && state.release >= Release::V0_7 {
+        if state.ancestry.is_anchored && state.rules().has_recovery {
             // The change takes a zxid, which is then written to the anchor. A deposed leader that
             // reads it there learns that its own cluster wait is out of date.
             state.zxid = state.zxid.next();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::znode::Znode;
-use crate::{id::Zxid, release::Release};
+use super::{rules::Rules, znode::Znode};
+use crate::id::Zxid;
 
 /// The TTL znodes and the empty containers, by time. Cloning is O(1).
 #[derive(Clone)]
@@ -82,22 +82,22 @@ impl Deadlines {
         znode.lifetime_end(self.grace_us)
     }
 
-    /// Returns whether any znode will be reaped under the rules of `release`.
-    pub(super) fn any(&self, release: Release) -> bool {
+    /// Returns whether any znode will be reaped under `rules`.
+    pub(super) fn any(&self, rules: Rules) -> bool {
         let latest = self.transient.get_max();
         !self.ordinary.is_empty()
-            || latest.is_some_and(|((since_us, _), _)| *since_us >= since_us_min(release))
+            || latest.is_some_and(|((since_us, _), _)| *since_us >= since_us_min(rules))
     }
 
     /// Returns up to `max` znodes whose lifetime `has_ended`, with that end, earliest first.
     pub(super) fn ended(
         &self,
-        release: Release,
+        rules: Rules,
         has_ended: impl Fn(u64) -> bool,
         max: usize,
     ) -> Vec<(u64, &Arc<str>)> {
         let ordinary = self.ordinary.iter().map(|(end_us, path)| (*end_us, path));
-        let first = ((since_us_min(release), Zxid::default()), Arc::from(""));
+        let first = ((since_us_min(rules), Zxid::default()), Arc::from(""));
         let transient = self.transient.range(first..);
         let transient =
             transient.map(|((since_us, _), path)| (since_us.saturating_add(self.grace_us), path));
@@ -120,10 +120,10 @@ impl Deadlines {
     }
 }
 
-/// Returns the earliest start of a transient container's grace period. Under the rules of 0.8, a
+/// Returns the earliest start of a transient container's grace period. With prompt removal, a
 /// start of 0 means that the container has none (see [`skips_grace`]).
 ///
 /// [`skips_grace`]: super::znode::Attributes::skips_grace
-fn since_us_min(release: Release) -> u64 {
-    u64::from(release == Release::V0_8)
+fn since_us_min(rules: Rules) -> u64 {
+    u64::from(rules.removes_promptly)
 }

@@ -27,6 +27,7 @@ use crate::{
         protos::reply_to_bytes,
         quota::Metered,
         restore::Ancestry,
+        rules::Rules,
         session::Session,
         znode::Znode,
     },
@@ -120,8 +121,7 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     for word in numbers.into_iter().chain(head.parameters.words()) {
         hash.word(word);
     }
-    // The first release does not hash these fields, and never sees a state under later rules.
-    if head.release > Release::FIRST {
+    if Rules::of(head.release).records_release {
         hash.word(head.release.to_u32().into());
         for word in head.widest.words() {
             hash.word(word);

@@ -12,7 +12,6 @@ use crate::{
     mutant::Mutant,
     op::{Outcome, Reply},
     path::Path,
-    release::Release,
 };
 
 impl Namespace {
@@ -57,14 +56,13 @@ impl Namespace {
     pub(super) fn reap_node(&mut self, path: Path, czxid: Zxid) -> Applied {
         let state = &self.state;
         let znode = state.tree.get(path.as_str());
-        let znode = znode.filter(|znode| znode.czxid == czxid && !znode.skips_grace(state.release));
+        let znode = znode.filter(|znode| znode.czxid == czxid && !znode.skips_grace(state.rules()));
         let Some(end_us) = znode.and_then(|znode| state.tree.deadlines.lifetime_end(znode)) else {
             return Applied::NotReaped { path };
         };
         // The replicated clock can lag by up to a tick when a znode is written, so a margin of one
-        // tick keeps a TTL from ending early. Releases before 0.6 apply this command without the
-        // margin, and all members must agree.
-        let has_margin = state.release >= Release::V0_6;
+        // tick keeps a TTL from ending early.
+        let has_margin = state.rules().reaps_with_margin;
         let deadline_us = if has_margin { state.parameters.with_margin(end_us) } else { end_us };
         if state.clock_us < deadline_us {
             return Applied::NotReaped { path };

@@ -25,7 +25,6 @@ use crate::{
         Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
     },
     path::{Path, PathPrefix},
-    release::Release,
     time::as_micros,
 };
 
@@ -156,11 +155,12 @@ impl<'a> Run<'a> {
         let at = namespace.stamp();
         let Namespace { state, changes, acls_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
-        // A ZooKeeper connection asks for parents to make up for a removal that only the rules of
-        // 0.8 have. Later it would bring back a znode that a client has deleted on purpose.
-        let is_obsolete = txn.is_for_zookeeper() && state.release >= Release::V0_9;
-        let creates_parents =
-            txn.creates_parents() && state.release >= Release::V0_6 && !is_obsolete;
+        let may_create_parents = if txn.is_for_zookeeper() {
+            at.rules.creates_parents_for_zookeeper
+        } else {
+            at.rules.creates_parents
+        };
+        let creates_parents = txn.creates_parents() && may_create_parents;
         Self {
             state,
             changes,
@@ -303,7 +303,7 @@ impl<'a> Run<'a> {
         let may_read = |_: &str, znode: &Znode| znode.allows(who, Rights::READ);
         let (page, skipped) = tree.list_counting(parent, list, &may_read);
 
-        let counts_skips = self.state.release >= Release::V0_5 && self.is_one_of_many;
+        let counts_skips = self.at.rules.counts_list_skips && self.is_one_of_many;
         // A list with a filter can skip many znodes and return none. Without this charge, a short
         // transaction of such lists could stall every member.
         let skipped = if counts_skips { skipped / SKIPS_PER_NODE } else { 0 };
@@ -380,21 +380,21 @@ impl<'a> Run<'a> {
         let lifetime = mode.lifetime();
         // A quota on the root must not block the znodes that the members keep for themselves.
         let is_reserved = self.actor.who.is_super()
-            && self.state.release >= Release::V0_3
+            && self.at.rules.reserved_ignores_quotas
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
         let ignores_quotas = is_reserved || matches!(creation, Creation::Move { .. });
         let is_transient = creation == Creation::ForRecipe
             && !self.zookeeper
             && lifetime == Lifetime::Container
-            && self.state.release >= Release::V0_8;
+            && self.at.rules.has_transient_containers;
         let version = match creation {
             Creation::Addition | Creation::ForRecipe => 0,
             Creation::Move { version } => version,
         };
         // Every child advances the sequence counter of its parent, except `/zookeeper`. In
         // ZooKeeper, that znode exists from the start, and the root's first number is 0.
-        let takes_number = self.state.release < Release::V0_5
+        let takes_number = self.at.rules.zookeeper_znode_takes_number
             || mode.is_sequential()
             || prefix.as_str() != reserved::ZOOKEEPER[0];
         let new = New {
@@ -505,8 +505,7 @@ impl<'a> Run<'a> {
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
         // If the version started again at 0, several puts that expect the same one could succeed.
-        let keeps_version =
-            self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
+        let keeps_version = self.at.rules.move_keeps_version && !Mutant::MoveResetsVersion.active();
         let creation =
             Creation::Move { version: if keeps_version { znode.version + 1 } else { 0 } };
         self.delete(path, None)?;
@@ -559,8 +558,8 @@ impl<'a> Run<'a> {
     fn delete_tree(&mut self, path: &Path) -> Result<Outcome, OpError> {
         let tree = &mut self.state.tree;
         let who = &self.actor.who;
-        let has_rules = self.state.release >= Release::V0_9;
-        let positions = if has_rules { tree.positions_within(path) } else { Vec::new() };
+        let positions =
+            if self.at.rules.deletes_positions { tree.positions_within(path) } else { Vec::new() };
         let changes = match tree.delete_tree(path, self.nodes_left, who, self.at) {
             // A schedule that has not started in this tree consists only of its position.
             Err(OpError::NoNode { .. }) if !positions.is_empty() => {
@@ -628,7 +627,7 @@ impl<'a> Run<'a> {
     /// Commits the transaction. A read-only transaction consumes no zxid.
     fn commit(mut self) {
         // A client may also delete a subtree znode by znode, or as part of a range.
-        if self.state.release >= Release::V0_9 {
+        if self.at.rules.deletes_positions {
             self.delete_positions(deleted_schedules(self.changes));
         }
         if self.wrote {

@@ -9,6 +9,7 @@ use super::{
     digest::{self, Digest, Sum},
     history::History,
     restore::Ancestry,
+    rules::Rules,
     sessions::Sessions,
     tree::Tree,
 };
@@ -48,6 +49,11 @@ pub(crate) struct Frozen {
 }
 
 impl Frozen {
+    #[inline]
+    pub(super) fn rules(&self) -> Rules {
+        Rules::of(self.release)
+    }
+
     /// Returns the digest of the whole state, in O(1).
     pub(crate) fn digest(&self) -> Digest {
         let head = digest::Head {

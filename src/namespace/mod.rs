@@ -38,6 +38,7 @@ mod range;
 mod replica;
 mod replies;
 mod restore;
+mod rules;
 mod scans;
 mod session;
 mod sessions;
@@ -166,13 +167,12 @@ impl Namespace {
     /// "Replicated time").
     ///
     /// One advance is at most an election timeout. The wall clock is the leader's; it affects no
-    /// decision, and may go back to correct an earlier error. Under the rules of the first release
-    /// it never goes back.
+    /// decision, and may go back to correct an earlier error.
     pub(crate) fn begin_entry(&mut self, advance_us: u64, wall_ms: u64) {
         let state = &mut self.state;
         let advance_us = advance_us.min(state.parameters.advance_us_max);
         state.clock_us = state.clock_us.saturating_add(advance_us);
-        let wall_ms_min = if state.release == Release::FIRST { state.wall_ms } else { 0 };
+        let wall_ms_min = if state.rules().wall_clock_may_go_back { 0 } else { state.wall_ms };
         state.wall_ms = wall_ms.max(wall_ms_min);
     }
 
@@ -195,7 +195,7 @@ impl Namespace {
     ) -> Applied {
         let applied = self.dispatch(command);
         if !self.changes.is_empty() {
-            if self.state.release == Release::V0_8 {
+            if self.state.rules().removes_promptly {
                 self.remove_emptied_containers();
             }
             notify(&self.changes, self);
@@ -277,8 +277,7 @@ impl Namespace {
                 Applied::Nothing
             }
             Command::AllowShortSessions => {
-                // A member before 0.5 would ignore the shorter TTLs, and diverge.
-                self.state.allows_short_sessions |= self.state.release >= Release::V0_5;
+                self.state.allows_short_sessions |= self.state.rules().has_short_sessions;
                 Applied::Nothing
             }
             // This command changes the cluster wait, the replicated `recover_after`.
@@ -361,8 +360,8 @@ impl Namespace {
 
     /// Returns a superuser's view of the current tree, in O(1).
     pub(crate) fn view(&self) -> View {
-        let Frozen { lineage, zxid, clock_us, release, tree, sessions, .. } = &self.state;
-        View::new((*lineage, *zxid, *clock_us), *release, tree.clone(), sessions.clone())
+        let Frozen { lineage, zxid, clock_us, tree, sessions, .. } = &self.state;
+        View::new((*lineage, *zxid, *clock_us), tree.clone(), sessions.clone())
     }
 
     /// Returns the current tree and its history, in O(1).
@@ -430,6 +429,12 @@ impl Namespace {
         self.state.release
     }
 
+    /// Replaces the rules, also by earlier ones, as no command can.
+    #[cfg(test)]
+    pub(crate) fn force_release(&mut self, release: Release) {
+        self.state.release = release;
+    }
+
     pub(crate) fn parameters(&self) -> &Parameters {
         &self.state.parameters
     }
@@ -488,7 +493,7 @@ impl Namespace {
 
     /// Returns whether any deadline is pending on the replicated clock.
     pub(crate) fn has_deadlines(&self) -> bool {
-        !self.state.sessions.is_empty() || self.state.tree.deadlines.any(self.state.release)
+        !self.state.sessions.is_empty() || self.state.tree.deadlines.any(self.state.rules())
     }
 
     /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
@@ -506,13 +511,17 @@ impl Namespace {
     /// proposes, so members need not agree on it. Unlike `reap_node`, this can therefore add that
     /// margin under the rules of every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
-        let Frozen { tree, parameters, release, .. } = &self.state;
+        let Frozen { tree, parameters, .. } = &self.state;
         let with_czxid = |(_, path): (u64, &Arc<str>)| {
             let znode = tree.get(path)?;
             Some((Path::from_shared_checked(Arc::clone(path)), znode.czxid))
         };
         let is_due = |end_us| parameters.with_margin(end_us) <= clock_us;
-        tree.deadlines.ended(*release, is_due, max).into_iter().filter_map(with_czxid).collect()
+        tree.deadlines
+            .ended(self.state.rules(), is_due, max)
+            .into_iter()
+            .filter_map(with_czxid)
+            .collect()
     }
 
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
@@ -588,9 +597,7 @@ impl Namespace {
             (SequenceAdmission::Next, who) => {
                 let result = self.execute(txn, &Actor { session: Some(id), who });
                 let reply = self.reply(result);
-                // Members before 0.8 keep no fingerprints, and must reach the same snapshots and
-                // digests.
-                let keeps_fingerprints = self.state.release >= Release::V0_8;
+                let keeps_fingerprints = self.state.rules().keeps_fingerprints;
                 let fingerprint = keeps_fingerprints.then(|| Fingerprint::of(txn));
                 self.state.sessions.record(id, reply.clone(), fingerprint);
                 reply
@@ -644,8 +651,8 @@ impl Namespace {
 
     /// Returns the zxid and times of the next transaction.
     fn stamp(&self) -> Stamp {
-        let Frozen { zxid, wall_ms, clock_us, release, .. } = self.state;
-        Stamp { zxid: zxid.next(), wall_ms, clock_us, release }
+        let Frozen { zxid, wall_ms, clock_us, .. } = self.state;
+        Stamp { zxid: zxid.next(), wall_ms, clock_us, rules: self.state.rules() }
     }
 
     /// Returns the time to which a TTL is added to get the deadline of a session or lease. It is

@@ -1,5 +1,5 @@
-//! The rules of 0.8 for transient containers (docs/design/releases.md, "What 0.8 changes"), which
-//! apply to the logs of that release and until an upgrade from it is finished.
+//! The rules of 0.8 for transient containers (docs/design/releases.md, "The rules of earlier
+//! releases"), which serve only to replay the logs of that release.
 //!
 //! Under these rules, the command that deletes the last child of a transient container deletes the
 //! container too.
@@ -18,7 +18,7 @@ use super::{
     tree::{Tree, parent},
     znode::{Stamp, Znode},
 };
-use crate::{op::EventKind, release::Release};
+use crate::op::EventKind;
 
 impl Namespace {
     /// Removes the transient containers that the current command has left unused. The removals
@@ -107,9 +107,8 @@ impl Tree {
     /// Returns whether `znode` is transient, and has nothing that a client has given it.
     fn is_removable(&self, znode: &Znode) -> bool {
         // Releasing a lock must not delete data, an ACL or a quota that was set after the creation.
-        // `skips_grace` is `false` once the container has become an ordinary one, and `metered`
-        // returns its quota.
-        znode.skips_grace(Release::V0_8)
+        // `metered` returns its quota.
+        znode.is_untouched_transient()
             && znode.version == 0
             && znode.aversion() == 0
             && self.metered(znode.path()).is_none()

@@ -77,7 +77,7 @@ impl Replica {
     /// Sets a znode's data directly in the tree, bypassing sessions and the history.
     pub fn set_in_tree(&mut self, path: Path, data: &[u8]) -> bool {
         let state = &mut self.namespace.state;
-        let at = Stamp { zxid: state.zxid, wall_ms: 0, clock_us: 0, release: state.release };
+        let at = Stamp { zxid: state.zxid, wall_ms: 0, clock_us: 0, rules: state.rules() };
         state
             .tree
             .set(path, Some(data), DataWrite::Set { version: None }, &Identities::none(), at)

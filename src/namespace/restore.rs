@@ -10,12 +10,11 @@ use crate::{
     config::ClusterWait,
     id::{LeaseId, Lineage, StoreId, Zxid},
     mutant::Mutant,
-    release::Release,
 };
 
 /// The origin of a restored, rescued or anchored cluster. Any other cluster has the default value.
 ///
-/// Invariant: a value other than the default exists only under the rules of 0.3 or later.
+/// Invariant: a value other than the default exists only under rules with `has_ancestry`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ancestry {
     /// The lineages that this one continues, newest first.
@@ -97,9 +96,7 @@ impl Namespace {
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
             ..Ancestry::default()
         };
-        // `release` selects the behaviour of the state machine, whose state had no ancestry before
-        // 0.3.
-        state.release = state.release.max(Release::V0_3);
+        state.release = state.release.max(super::rules::ANCESTRY_SINCE);
         state.sessions = Sessions::starting_at(next_id);
         state.history = History::new(state.zxid);
         // These are older changes that were kept for watches, beyond the history.

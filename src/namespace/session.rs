@@ -19,7 +19,6 @@ use crate::{
         replies::Replies,
     },
     op::{Identities, LimitName, OpError, Outcome, Reply, Txn},
-    release::Release,
 };
 
 /// The member and boot on which a session was opened.
@@ -288,12 +287,14 @@ pub(crate) struct SessionState {
     pub(crate) window_bytes: u64,
 }
 
+/// The longest path that an error names although it is not in the request. Replies are replicated
+/// state, so the replay of stored logs depends on this value.
+pub(super) const FOREIGN_PATH_BYTES_MAX: usize = 4096;
+
 /// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
-    // A reply has one path. An error may name a znode that is not in the request, but only if that
-    // path has at most `FIRST_PATH_BYTES_MAX` bytes, the limit of release 0.1. In place of a longer
-    // one, the error names a path from the request.
-    let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
+    // A reply has one path, which is either from the request or a foreign one.
+    let path = txn.path_bytes().max(FOREIGN_PATH_BYTES_MAX) as u64;
     // The results of reads, or of several operations, may take up to half of the reply window.
     let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };
     REPLY_BYTES + path.max(results)

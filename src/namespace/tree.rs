@@ -181,7 +181,7 @@ impl Tree {
             parent.add_child(path.name());
             parent.children_changed(at);
             // A ZooKeeper client may use the parent again without checking that it exists.
-            if new.is_for_zookeeper && parent.skips_grace(at.release) {
+            if new.is_for_zookeeper && parent.skips_grace(at.rules) {
                 parent.restart_lifetime(at.clock_us);
             }
         });
@@ -516,7 +516,7 @@ impl Tree {
             parent.children_changed(at);
             // The grace period of a container starts when its last child is deleted.
             let has_grace =
-                parent.lifetime() == Lifetime::Container && !parent.skips_grace(at.release);
+                parent.lifetime() == Lifetime::Container && !parent.skips_grace(at.rules);
             if has_grace && parent.children() == 0 {
                 parent.restart_lifetime(at.clock_us);
             }

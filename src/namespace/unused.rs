@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Applied, Namespace, look_ahead::PATHS_AHEAD, znode::Znode};
-use crate::{id::Zxid, path::Path, release::Release};
+use crate::{id::Zxid, path::Path};
 
 /// An empty transient container, with the signs of how likely it is to be used again.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +22,7 @@ impl Namespace {
     ///
     /// [`Command::ReapUnused`]: crate::command::Command::ReapUnused
     pub(crate) fn unused_container_count(&self) -> usize {
-        // A member of an earlier release would stop at that command.
-        if self.state.release < Release::V0_9 {
+        if !self.state.rules().reaps_unused {
             return 0;
         }
         self.state.tree.deadlines.unused_count()
@@ -53,7 +52,7 @@ impl Namespace {
     /// transaction `since` or longer, with the transient parents that this leaves empty. The
     /// deletions are one transaction.
     pub(super) fn reap_unused(&mut self, paths: &[Path], since: Zxid) -> Applied {
-        if self.state.release < Release::V0_9 {
+        if !self.state.rules().reaps_unused {
             return Applied::Nothing;
         }
         let texts: Vec<&str> = paths.iter().take(PATHS_AHEAD).map(Path::as_str).collect();

@@ -18,7 +18,6 @@ use crate::{
     },
     op::{Acl, Identities, LeaseStat, List, OpError, Owned, Page, Quota, Rights, Stat, Usage},
     path::Path,
-    release::Release,
 };
 
 /// An immutable copy of the tree at one zxid, read with the permissions of a set of identities.
@@ -35,9 +34,6 @@ pub struct View {
     zxid: Zxid,
     /// The replicated clock, from which the remaining time of a lease is computed.
     clock_us: u64,
-    /// The release whose rules are in force.
-    #[cfg_attr(not(feature = "zookeeper"), expect(dead_code))]
-    pub(crate) release: Release,
     tree: Tree,
     sessions: Sessions,
     /// The identities that ACLs are checked against.
@@ -60,7 +56,6 @@ impl View {
     /// Creates a view with superuser permissions.
     pub(super) fn new(
         (lineage, zxid, clock_us): (Lineage, Zxid, u64),
-        release: Release,
         tree: Tree,
         sessions: Sessions,
     ) -> Self {
@@ -69,7 +64,6 @@ impl View {
             lineage,
             zxid,
             clock_us,
-            release,
             tree,
             sessions,
             who,
@@ -83,7 +77,7 @@ impl View {
     pub(crate) fn absent(lineage: Lineage, zxid: Zxid) -> Self {
         let tree = Tree::absent();
         let sessions = Sessions::new();
-        Self::new((lineage, zxid, 0), Release::FIRST, tree, sessions).seen_by(Identities::none())
+        Self::new((lineage, zxid, 0), tree, sessions).seen_by(Identities::none())
     }
 
     /// Returns the next znode of `walk`, and whether the caller may read it.

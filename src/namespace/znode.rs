@@ -12,10 +12,9 @@ use triomphe::ThinArc;
 use crate::{
     id::{LeaseId, Zxid},
     mutant::Mutant,
-    namespace::{access::StoredAcl, history::Parent, names::Names},
+    namespace::{access::StoredAcl, history::Parent, names::Names, rules::Rules},
     op::{Identities, Lifetime, NameBounds, OpError, Stat},
     path::Path,
-    release::Release,
     time::as_micros,
 };
 
@@ -400,10 +399,15 @@ impl Attributes {
         self.special.as_ref().is_some_and(|special| special.is_transient)
     }
 
-    /// Returns whether this container has no grace period, and is removed with its last child. Only
-    /// the rules of 0.8 have such containers. Setting `since_us` makes one an ordinary container.
-    pub(super) fn skips_grace(&self, release: Release) -> bool {
-        release == Release::V0_8 && self.is_transient() && self.since_us() == 0
+    /// Returns whether this container has no grace period, and is removed with its last child.
+    pub(super) fn skips_grace(&self, rules: Rules) -> bool {
+        rules.removes_promptly && self.is_untouched_transient()
+    }
+
+    /// Returns whether this is a transient container whose grace period has never started. With
+    /// prompt removal, starting it makes the container an ordinary one.
+    pub(super) fn is_untouched_transient(&self) -> bool {
+        self.is_transient() && self.since_us() == 0
     }
 
     /// Returns the number of changes to the ACL.
@@ -447,7 +451,7 @@ pub(super) struct Stamp {
     pub(super) zxid: Zxid,
     pub(super) wall_ms: u64,
     pub(super) clock_us: u64,
-    pub(super) release: Release,
+    pub(super) rules: Rules,
 }
 
 /// Copies `data` into its own allocation, so that it does not keep a larger buffer alive. Empty

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use crate::{
     op::{NameBounds, Stat},
     path::{Path, PathError},
-    release::Release,
 };
 
 /// A request for one page of a znode's children, in byte order of their names and at a single zxid.
@@ -25,11 +24,6 @@ use crate::{
 /// ```
 ///
 /// To read all pages from one snapshot, pass it to [`Client::scan`](crate::Client::scan).
-///
-/// [`start`](Self::start), [`end`](Self::end), [`recursive`](Self::recursive) and
-/// [`with_count`](Self::with_count) require a member of release 0.4 or later, and in a transaction
-/// the rules of that release; see
-/// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
 #[doc(alias = "getChildren")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -209,7 +203,7 @@ impl List {
 
     /// Allows the member to omit the names that a *contender*, the znode `name` in the queue of a
     /// lock or an election, does not need to find its position. The name is sent with a read, but
-    /// not in a transaction, and a member before release 0.6 ignores it.
+    /// not in a transaction.
     #[cfg(feature = "driver")]
     pub(crate) fn for_contender(mut self, name: &str) -> Self {
         self.range.0.get_or_insert_default().contender = Some(name.into());
@@ -235,15 +229,6 @@ impl List {
         // `bounds` shortens `after` in a recursive list, but all of it is encoded.
         let [prefix, start, _, end] = self.bounds().lengths();
         [self.path.as_str().len(), prefix, start, self.after.as_ref().map_or(0, String::len), end]
-    }
-
-    /// Returns the oldest release that knows all options of this list.
-    pub(crate) fn min_release(&self) -> Release {
-        let has_range = self.range.start().is_some() || self.range.end().is_some();
-        if has_range || self.is_recursive || self.with_count {
-            return Release::V0_4;
-        }
-        Release::FIRST
     }
 
     /// Returns the effective limit.

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use crate::{
     id::{LeaseId, SessionId, Zxid},
     path::{Path, PathPrefix},
-    release::Release,
 };
 
 pub use self::{
@@ -144,9 +143,6 @@ pub enum Op {
     /// ACL of the nearest existing ancestor, which must grant [`Rights::CREATE`]. The new parents
     /// are empty. They count against [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) and
     /// [`Txn::PARENT_PATH_BYTES_MAX`]. If any part is refused, nothing changes.
-    ///
-    /// Requires the rules of release 0.3; see
-    /// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
     Put {
         /// The znode.
         path: Path,
@@ -157,17 +153,12 @@ pub enum Op {
     ///
     /// The outcome is [`Outcome::Deleted`] or [`Outcome::Absent`]. In both cases the parent, if it
     /// exists, must grant [`Rights::DELETE`].
-    ///
-    /// Requires the rules of release 0.3; see
-    /// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
     DeleteIfPresent {
         /// The znode; not the root.
         path: Path,
     },
     /// Reads a znode's data and stat, if it exists. The outcome is [`Outcome::Node`] or
     /// [`Outcome::Absent`].
-    ///
-    /// Requires the rules of release 0.4.
     GetIfPresent {
         /// The znode.
         path: Path,
@@ -183,11 +174,7 @@ pub enum Op {
     /// children. A move requires [`Rights::WRITE`] on the znode, and [`Rights::DELETE`] and
     /// [`Rights::CREATE`] on its parent. Only the growth of its data counts against quotas.
     ///
-    /// A move increments the [version](Stat::version) like any other put. **Under the rules of
-    /// release 0.4 it resets the version to 0**, so that [`Check::Version`] does not notice it.
-    /// Until the upgrade to 0.5 is finished, guard on [`Field::Mzxid`] instead.
-    ///
-    /// Requires the rules of release 0.4.
+    /// A move increments the [version](Stat::version) like any other put.
     PutLeased {
         /// The znode.
         path: Path,
@@ -203,8 +190,6 @@ pub enum Op {
     /// Requires [`Rights::READ`] and [`Rights::DELETE`] on the znode, and the latter on each
     /// descendant that has children. Unless the range has a [`limit`](ChildRange::limit), it must
     /// have at most [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
-    ///
-    /// Requires the rules of release 0.4.
     DeleteRange(ChildRange),
     /// Like [`Op::Put`], but the znode ends up as a [TTL znode](CreateMode::Ttl) whose time starts
     /// now, as after `SET .. EX` in Redis. It does not depend on the writer's session. Its time
@@ -212,8 +197,6 @@ pub enum Op {
     ///
     /// Missing parents are persistent. Changing the lifetime of an existing znode also requires
     /// [`Rights::DELETE`] on its parent. An ephemeral znode is moved, as by [`Op::PutLeased`].
-    ///
-    /// Requires the rules of release 0.5.
     PutWithTtl {
         /// The znode; not the root.
         path: Path,
@@ -248,33 +231,6 @@ impl Op {
             | Self::GetIfPresent { .. }
             | Self::Exists { .. }
             | Self::List(_) => false,
-        }
-    }
-
-    /// Returns the oldest release that can apply this kind of operation.
-    ///
-    /// A member stops at a log entry that it cannot decode, so these matches must not have a
-    /// wildcard arm: a new operation, mode or check must not compile until it names its release.
-    pub(crate) fn min_release(&self) -> Release {
-        match self {
-            Self::Create { mode, .. } => mode.min_release(),
-            Self::Check(guard) => guard.check.min_release(),
-            Self::List(list) => list.min_release(),
-            Self::Set { .. }
-            | Self::Delete { .. }
-            | Self::DeleteTree { .. }
-            | Self::Get { .. }
-            | Self::Exists { .. }
-            | Self::SetAcl { .. }
-            | Self::GetAcl { .. }
-            | Self::Grant { .. }
-            | Self::Revoke { .. }
-            | Self::SetQuota { .. } => Release::FIRST,
-            Self::Put { .. } | Self::DeleteIfPresent { .. } => Release::V0_3,
-            Self::GetIfPresent { .. } | Self::PutLeased { .. } | Self::DeleteRange(_) => {
-                Release::V0_4
-            }
-            Self::PutWithTtl { .. } => Release::V0_5,
         }
     }
 
@@ -422,21 +378,6 @@ impl CreateMode {
             | Self::EphemeralSequential
             | Self::Leased(_)
             | Self::SequentialLeased(_) => Lifetime::Unlimited,
-        }
-    }
-
-    /// Returns the oldest release that can create a znode in this mode.
-    fn min_release(self) -> Release {
-        match self {
-            Self::Persistent
-            | Self::Ephemeral
-            | Self::PersistentSequential
-            | Self::EphemeralSequential
-            | Self::Container
-            | Self::Ttl(_)
-            | Self::SequentialTtl(_)
-            | Self::Leased(_)
-            | Self::SequentialLeased(_) => Release::FIRST,
         }
     }
 }

@@ -7,7 +7,6 @@ use crate::{
     id::{LeaseId, SessionId, Zxid},
     op::{CreateMode, LimitName, Op, reserved},
     path::{Path, PathError},
-    release::Release,
 };
 
 /// A condition on one znode, checked by a transaction.
@@ -48,7 +47,7 @@ pub enum Check {
         /// The right-hand side of the comparison.
         to: Bytes,
     },
-    /// The znode does not exist, or satisfies this condition. Requires the rules of release 0.4.
+    /// The znode does not exist, or satisfies this condition.
     ///
     /// ```
     /// use quorate::tree::{Check, Relation};
@@ -57,7 +56,6 @@ pub enum Check {
     /// ```
     AbsentOr(Box<Check>),
     /// The znode is a container that has never had data, such as the parent that a lock creates.
-    /// Requires the rules of release 0.5.
     Unwritten,
 }
 
@@ -75,20 +73,6 @@ impl Check {
         match self.if_present() {
             Self::Value { to, .. } => to.len(),
             _ => 0,
-        }
-    }
-
-    /// Returns the oldest release that can evaluate this check.
-    pub(super) fn min_release(&self) -> Release {
-        match self {
-            Self::Exists(_)
-            | Self::Version(_)
-            | Self::Czxid(_)
-            | Self::Owner(_)
-            | Self::Compare { .. }
-            | Self::Value { .. } => Release::FIRST,
-            Self::Unwritten => Release::V0_5,
-            Self::AbsentOr(_) => Release::V0_4.max(self.if_present().min_release()),
         }
     }
 }
@@ -331,18 +315,10 @@ impl Txn {
 
     /// Sets whether each create also creates its missing parents, as containers.
     ///
-    /// The cluster ignores this flag before the rules of 0.6, below `/quorate`, and if the parents
-    /// exceed a limit, so the caller must still handle a missing parent (docs/design/tree.md, "The
-    /// parents of a lock").
+    /// The cluster ignores this flag below `/quorate`, and if the parents exceed a limit, so the
+    /// caller must still handle a missing parent (docs/design/tree.md, "The parents of a lock").
     pub(crate) fn with_parents(self, creates_parents: bool) -> Self {
         Self { creates_parents, ..self }
-    }
-
-    /// Removes the options that the state machine of `release` does not know, and that must
-    /// therefore stay out of the log.
-    pub(crate) fn under_rules_of(mut self, release: Release) -> Self {
-        self.creates_parents &= release >= Release::V0_6;
-        self
     }
 
     /// Marks the transaction as a member's own, which may change reserved znodes.
@@ -436,24 +412,6 @@ impl Txn {
             op.name_bytes().iter().sum::<usize>() + op.data_bytes() + initial_acl_bytes(op)
         };
         self.guards.iter().map(guard).chain(self.ops().map(op)).fold(0, usize::saturating_add)
-    }
-
-    /// Returns the oldest release that can apply this transaction, given its guards, the operations
-    /// of both branches, their number and the length of their paths.
-    pub(crate) fn min_release(&self) -> Release {
-        // The `FIRST_*` constants are the limits of the first release. Release 0.2 has raised those
-        // on paths and operations, and release 0.4 the one on guards.
-        let is_long = self.path_bytes() > Release::FIRST_PATH_BYTES_MAX
-            || self.ops().count() > Release::FIRST_TXN_OPS_MAX;
-        let by_size = if self.guards.len() > Release::FIRST_GUARDS_MAX {
-            Release::V0_4
-        } else if is_long {
-            Release::V0_2
-        } else {
-            Release::FIRST
-        };
-        let guards = self.guards.iter().map(|guard| guard.check.min_release());
-        guards.chain(self.ops().map(Op::min_release)).fold(by_size, Release::max)
     }
 
     /// Returns the first limit that is exceeded, with the actual and maximum values. Checks both

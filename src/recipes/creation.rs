@@ -11,9 +11,9 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// Returns the transaction that adds a contender to `queue`. With `with_parents`, a cluster under
-/// the rules of 0.6 or later also creates the missing parents, as containers. Under older rules a
-/// missing parent causes `NoNode`, and the contender then creates the parents one by one.
+/// Returns the transaction that adds a contender to `queue`. With `with_parents`, the cluster also
+/// creates the missing parents, as containers. If they exceed a limit, the result is `NoNode`, and
+/// the contender then creates the parents one by one.
 pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Bytes) -> Option<Txn> {
     let create = Op::Create {
         path: prefix,

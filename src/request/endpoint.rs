@@ -44,9 +44,6 @@ pub(crate) trait Endpoint {
     /// Tracks a claim, the znode of a lock or a leadership, until its id is passed to
     /// [`unwatch`](Self::unwatch). Returns the claim's status if that is known at once. Otherwise
     /// the status is the claim's first update.
-    ///
-    /// A member before release 0.6 cannot track claims. A link then falls back on a watch with the
-    /// same id, so the caller must also handle the outputs of a watch.
     fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError>;
 
     /// Returns the next change in the status of a tracked claim.

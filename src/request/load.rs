@@ -44,7 +44,7 @@ pub struct ClientLoad {
     pub connection: (u64, u64),
     /// Its address, or an empty string if that is unknown.
     pub address: String,
-    /// The name that it has given itself, if it and its member run release 0.6 or later.
+    /// The name that it has given itself.
     pub name: Option<String>,
     /// Up to 16 of its sessions.
     pub sessions: Vec<SessionId>,

@@ -136,8 +136,6 @@ pub enum Request {
     /// Promotes a learner that has caught up to voter. The response is [`Output::Reply`].
     Promote(NodeId),
     /// Demotes a voter other than the leader to learner. The response is [`Output::Reply`].
-    ///
-    /// Requires the rules of release 0.3; see [`SubmitError::NeedsRelease`].
     Demote(NodeId),
     /// Permanently removes a member other than the leader. The response is [`Output::Reply`].
     ///
@@ -192,9 +190,7 @@ impl Request {
 ///   the response is its original reply, also on a later attachment. While the node still has the
 ///   command in flight, the retry is refused with [`SubmitError::OutOfSequence`].
 /// - Any other command under a used number is refused with `OutOfSequence`, or fails with
-///   [`OpError::AlreadyAcknowledged`](crate::OpError::AlreadyAcknowledged). Until the cluster has
-///   activated the rules of release 0.8, another transaction may get the reply of the first one
-///   instead.
+///   [`OpError::AlreadyAcknowledged`](crate::OpError::AlreadyAcknowledged).
 ///
 /// [`Node::submit`]: crate::node::Node::submit
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -268,8 +264,7 @@ pub enum ReadOp {
     /// Reads the quota that is set on a znode, and its current usage.
     Quota(Path),
     /// Reads the TTL and the remaining time of a session's own lease or an additional one. A
-    /// session finds only its own leases. A caller without a session finds any, unless its member
-    /// runs a release before 0.6.
+    /// session finds only its own leases. A caller without a session finds any.
     Lease(LeaseId),
     /// Lists one page of a lease's ephemeral znodes, omitting those that the caller may not read.
     Owned {

@@ -510,7 +510,7 @@ impl Znode {
             } else if needs_parents {
                 // This takes several steps, for which later writes have to wait. A plain create is
                 // therefore tried first.
-                WritePlan::create(path, data, mode)
+                WritePlan::create_ephemeral(path, data)
             } else {
                 WritePlan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
             };

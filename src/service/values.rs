@@ -58,9 +58,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails if `ttl` is below 1 ms, if the cluster's upgrade to release 0.5 is not finished, and
-    /// otherwise as [`put`](Self::put) does. See [`Op::PutWithTtl`](crate::Op::PutWithTtl) for the
-    /// permissions.
+    /// Fails if `ttl` is below 1 ms, and otherwise as [`put`](Self::put) does. See
+    /// [`Op::PutWithTtl`](crate::Op::PutWithTtl) for the permissions.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

@@ -30,17 +30,15 @@ pub(super) enum Writer {
 
 impl Writer {
     pub(super) fn put(&self, path: &str, data: Bytes) -> Completion<()> {
-        with_path(path, |path| self.write(WritePlan::Put { path, data }))
+        with_path(path, |path| self.write(Op::Put { path, data }))
     }
 
     pub(super) fn put_with_ttl(&self, path: &str, data: Bytes, ttl: Duration) -> Completion<()> {
-        with_path(path, |path| {
-            self.write(WritePlan::Txn(Op::PutWithTtl { path, data, ttl }.into()))
-        })
+        with_path(path, |path| self.write(Op::PutWithTtl { path, data, ttl }))
     }
 
     pub(super) fn delete(&self, path: &str) -> Completion<()> {
-        with_path(path, |path| self.write(WritePlan::Delete { path }))
+        with_path(path, |path| self.write(Op::DeleteIfPresent { path }))
     }
 
     pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
@@ -89,7 +87,8 @@ impl Writer {
     }
 
     /// Queues a write whose result has no value.
-    fn write(&self, plan: WritePlan) -> Completion<()> {
+    fn write(&self, op: Op) -> Completion<()> {
+        let plan = WritePlan::Txn(op.into());
         self.queue(|service, origin| service.write(origin, plan))
     }
 

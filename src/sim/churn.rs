@@ -9,7 +9,6 @@ use crate::{
     client::{Client, Completion},
     id::NodeId,
     node::Status,
-    release::Release,
     sim::{Cluster, Rng},
 };
 
@@ -78,8 +77,7 @@ impl Cluster {
                     _ => Some(self.join()),
                 };
                 let joins = new.into_iter().flat_map(|id| [Step::Add(id), Step::Promote(id)]);
-                // Release 0.3 is the first that can demote a voter.
-                let demotes = (draw >> 12) & 3 == 0 && status.release >= Release::V0_3;
+                let demotes = (draw >> 12) & 3 == 0;
                 let step = if demotes { Step::Demote } else { Step::Remove };
                 let leaves = leaver.filter(|_| (draw >> 10) & 3 != 0).map(step);
                 joins.chain(leaves).collect()

@@ -62,18 +62,15 @@ pub(crate) struct Answer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProbeError {
     pub(crate) why: String,
-    /// The member at the address, if it does not support discovery, as in release 0.1.
-    pub(crate) member: Option<NodeId>,
-    /// Whether a process of this cluster has responded at the address, but authentication has
-    /// failed. A peer checks the cluster's id before the secret, so such a failure suggests that
-    /// the id has matched. That process may have the cluster's data.
+    /// Whether a process of this cluster runs at the address, although the probe has failed. That
+    /// process may have the cluster's data.
     pub(crate) is_running: bool,
 }
 
 impl ProbeError {
     /// Creates the error of an address at which no process of this cluster is known to run.
     pub(crate) fn silent(why: impl Into<String>) -> Self {
-        Self { why: why.into(), member: None, is_running: false }
+        Self { why: why.into(), is_running: false }
     }
 }
 

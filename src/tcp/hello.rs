@@ -17,7 +17,7 @@ pub(crate) struct Hello {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     /// Whether the responder may send frames back on this connection, as it does if it has no
-    /// address for the initiator. An initiator of release 0.1 accepts none.
+    /// address for the initiator.
     pub(crate) accepts_frames: bool,
     /// Whether the initiator has a secret, and so can answer a challenge. See the module `secret`.
     pub(crate) has_secret: bool,

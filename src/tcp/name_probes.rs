@@ -9,7 +9,7 @@
 //! process of this cluster. A member is *pending* until all addresses of its name are settled, and
 //! the bootstrap waits for it.
 
-use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -43,11 +43,6 @@ struct ProbedMember {
     /// The settled socket addresses of the member's name while the member is pending, and `None`
     /// afterwards. An inner `None` stands for a name without socket addresses.
     settled: Option<BTreeSet<Option<SocketAddr>>>,
-    /// Whether the last request was refused by a release that does not support these requests. Such
-    /// a member logs each refusal, so it is asked less often.
-    is_earlier_release: bool,
-    /// The time of the last request.
-    asked_at: Duration,
 }
 
 /// Makes a transport answer the requests that are addressed to `receiver`, the id that marks a
@@ -62,7 +57,6 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
         // The handler locks the state while the network is locked. Locking the two in the other
         // order here could deadlock.
         let mut network = network.lock();
-        let now = network.local().clock.now();
         let mut state = shared.lock();
         state.presence = presence.clone();
         // A call that asks no member only collects results, and keeps the earlier requests.
@@ -71,9 +65,8 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
         }
         for &id in members {
             let Some(address) = network.address_of(id) else { continue };
-            if state.ask(id, &address, now) {
-                network.probe(address, presence.clone());
-            }
+            state.ask(id, &address);
+            network.probe(address, presence.clone());
         }
         let pending = state.members.iter().filter(|(_, member)| member.settled.is_some());
         Findings {
@@ -103,22 +96,13 @@ fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
 }
 
 impl State {
-    /// Records that `id` is to be asked at `address`. Returns `false` instead if an earlier release
-    /// at that address has refused a request within `EARLIER_RELEASE_PAUSE`.
-    fn ask(&mut self, id: NodeId, address: &str, now: Duration) -> bool {
+    /// Records that `id` is being asked at `address`.
+    fn ask(&mut self, id: NodeId, address: &str) {
         let member = self.members.entry(id).or_insert_with(|| ProbedMember {
             address: String::new(),
             settled: Some(BTreeSet::new()),
-            is_earlier_release: false,
-            asked_at: now,
         });
-        let is_paused = member.is_earlier_release && now < member.asked_at + EARLIER_RELEASE_PAUSE;
-        if is_paused && member.address == address {
-            return false;
-        }
         address.clone_into(&mut member.address);
-        member.asked_at = now;
-        true
     }
 
     /// Records the outcome of a request to `address`, for each member that has this address.
@@ -126,8 +110,8 @@ impl State {
         let mut asked = Vec::new();
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
         {
-            // `is_running` means that a process of this cluster has responded, but authentication
-            // has failed. That process may have the cluster's data, so the member is pending again.
+            // A process of this cluster that runs but gives no presence, as after a failed
+            // authentication, may have the cluster's data. The member is then pending again.
             // Any other outcome settles the address. That includes an empty presence, which comes
             // from a transport that has no host yet. Such a transport may stay without a host for
             // long, so the bootstrap does not wait for it.
@@ -139,10 +123,6 @@ impl State {
                     member.settled = None;
                 }
             }
-            // The error names a member only if its release does not support these requests.
-            let is_refused = outcome.result.as_ref().is_err_and(|error| error.member.is_some());
-            // With several addresses, a pause would also delay the requests to the others.
-            member.is_earlier_release = is_refused && outcome.sockets.len() <= 1;
             asked.push(*id);
         }
         if let Ok(answer) = &outcome.result {
@@ -164,6 +144,3 @@ impl State {
 const PRESENCES_MAX: usize = 4 * MEMBERS_MAX;
 /// The size above which a presence is ignored. It is ten times the size of a valid one.
 const PRESENCE_BYTES_MAX: usize = 1 << 10;
-/// The interval between requests to a member of a release that refuses them. It is long, because
-/// that member logs a warning for each request.
-const EARLIER_RELEASE_PAUSE: Duration = Duration::from_secs(60);

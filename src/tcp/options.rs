@@ -337,8 +337,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        Boot, Check, ClusterId, CreateMode, Guard, Incarnation, LeaseId, List, Op, Path, Release,
-        StoreId, Txn,
+        Boot, Check, ClusterId, CreateMode, Guard, Incarnation, LeaseId, List, Op, Path, StoreId,
+        Txn,
         command::{Command, Entry},
         config::{SIZE_BYTES_MAX, TXN_OPS_MAX},
         wire::{Body, EntryKind, Frame, LogEntry, RaftMessage},
@@ -358,9 +358,9 @@ mod tests {
     #[ignore = "slow"]
     fn the_largest_frame_of_any_member_passes() {
         // Build the largest transaction: one create with the largest payload, and the most
-        // operations and guards. Paths of the greatest length are budgeted only for as many
-        // operations as release 0.1 accepts (`FIRST_TXN_OPS_MAX`).
-        const LONGEST: usize = Release::FIRST_PATH_BYTES_MAX;
+        // operations and guards. `COMMAND_NAMES_MAX` budgets for 4,096 operations with paths of
+        // 4,096 bytes.
+        const LONGEST: usize = 4096;
         let path = Path::new(&format!("/{}", "x".repeat(LONGEST - 1)));
         let path = path.expect("it is just short enough");
         let data = Bytes::from(vec![7; SIZE_BYTES_MAX]);
@@ -373,7 +373,7 @@ mod tests {
         let mut list = List::of(path);
         list.after = Some("y".repeat(LONGEST));
         list.prefix = "y".repeat(LONGEST);
-        let ops = Release::FIRST_TXN_OPS_MAX;
+        let ops = 4096;
         for _ in 1..ops {
             txn = txn.then(Op::List(list.clone()));
         }

@@ -175,11 +175,16 @@ impl Peer {
             return None;
         }
 
+        // Only a member whose release has no discovery takes the request for a misdirected one.
+        if let Some(member) = self.other_member {
+            let why = format!("member {member} runs a release before 0.9: upgrade it to 0.9 first");
+            return Some(Err(ProbeError { why, is_running: true }));
+        }
         let why =
             self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
         // A peer checks the cluster's id before the secret, so a failed authentication suggests
-        // that a process of this cluster runs at the address, and may have the cluster's data.
-        Some(Err(ProbeError { why, member: self.other_member, is_running: self.lacks_credentials }))
+        // that a process of this cluster runs at the address.
+        Some(Err(ProbeError { why, is_running: self.lacks_credentials }))
     }
 
     /// Queues a frame if there is room.
@@ -385,7 +390,7 @@ impl Peer {
             cluster: local.cluster,
             from: local.id,
             to: self.status.peer,
-            // This side reads returned frames, which release 0.1 does not.
+            // This side reads returned frames.
             accepts_frames: true,
             has_secret,
             is_member: true,

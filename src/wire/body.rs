@@ -32,7 +32,7 @@ pub(crate) enum Body {
         /// frame is from a later boot than the recorded one.
         promise: DurablePromise,
         /// The boot nonce in the rejected frame, so that a process ignores the rejection of another
-        /// one with its id, such as a copy. Releases before 0.6 do not send it.
+        /// one with its id, such as a copy.
         answers: Option<u64>,
     },
     /// A message of the Raft protocol.

@@ -36,10 +36,6 @@ impl Split {
     }
 
     /// Returns whether the id says that the pieces must be requested.
-    ///
-    /// This is only a hint with a sender of release 0.3, which numbers its frames consecutively. If
-    /// it sends a pulled frame with an even id, the receiver requests the pieces only after none
-    /// has arrived for a while.
     pub(crate) fn is_marked_pulled(&self) -> bool {
         self.id % 2 == 1
     }

@@ -34,7 +34,6 @@ use crate::{
     config::{SIZE_BYTES_MAX, TXN_OPS_MAX},
     id::{Boot, ClusterId, Incarnation, NodeId, StoreId},
     op::Txn,
-    release::Release,
 };
 
 /// A validated frame.
@@ -192,12 +191,10 @@ pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * ITEM_OVERHEAD
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * ITEM_OVERHEAD_BYTES;
 /// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room
-/// for the paths of any transaction that release 0.1 accepts: up to three for each guard and
-/// operation. A list operation has that many: its path, a prefix, and the name after which it
-/// starts. Later releases can allow longer paths and more operations, but this bound on their total
-/// stays, because every member must be able to decode the command.
-pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
-    + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
+/// for three paths of 4,096 bytes in each of 64 guards and 4,096 operations. The limits allow more
+/// of each, but this bound on their total is fixed, because every member must be able to decode the
+/// command.
+pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX + (64 + 4096) * 3 * 4096;
 /// An upper bound on the encoding overhead of a field or an item.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// The version of the frame format.

@@ -46,8 +46,7 @@ pub(crate) struct Hello {
     /// as those in `pins`.
     pub(crate) agrees: bool,
     /// The random nonce of the receiver's boot, from the frame to which this message responds. It
-    /// proves that the message is not a delayed one from before that boot. Releases before 0.6 do
-    /// not send it.
+    /// proves that the message is not a delayed one from before that boot.
     pub(crate) answers: Option<u64>,
 }
 

@@ -14,7 +14,6 @@ mod answers;
 mod life;
 mod pauses;
 mod requests;
-mod seen_paths;
 mod skipped_acls;
 mod turns;
 
@@ -22,7 +21,7 @@ use std::{fmt, mem, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use self::{seen_paths::SeenPaths, turns::ListingAllowance};
+use self::turns::ListingAllowance;
 use crate::{
     client::{GatewayAnswer, GatewayRequest},
     id::{Secret, Zxid},
@@ -64,8 +63,6 @@ pub struct Connection {
     member_requests: Vec<GatewayRequest>,
     /// The bytes for the client that have not been sent.
     outbox: Outbox,
-    /// The parents of locks that the client has seen, which matter only under the rules of 0.8.
-    seen_paths: SeenPaths,
     /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,
     /// The attachment of the client's session, while this connection has it.
@@ -163,7 +160,6 @@ impl Connection {
             slots: Slots::default(),
             member_requests: Vec::new(),
             outbox: Outbox::default(),
-            seen_paths: SeenPaths::default(),
             secret,
             session: None,
             identities,

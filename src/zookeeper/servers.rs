@@ -178,19 +178,16 @@ pub(super) fn text(
 /// the version.
 ///
 /// A listener is authoritative for its own member's address. Other existing entries are kept,
-/// because listeners with different options would otherwise keep overwriting each other. With
-/// `replaces_wildcards`, an entry with a wildcard host is replaced if `known` has a real one. The
-/// caller sets that flag once no member of release 0.2 is left, which would write its wildcard
-/// again.
+/// because listeners with different options would otherwise keep overwriting each other. Only an
+/// entry with a wildcard host is replaced, if `known` has a real one.
 pub(super) fn rewritten(
     current: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),
     known: &BTreeMap<NodeId, ServerAddress>,
-    replaces_wildcards: bool,
 ) -> Option<String> {
     let mut written = addresses(current);
     let is_routable = |id: &NodeId| known.get(id).is_some_and(|address| !address.is_wildcard());
-    written.retain(|id, address| !(replaces_wildcards && address.is_wildcard() && is_routable(id)));
+    written.retain(|id, address| !(address.is_wildcard() && is_routable(id)));
     let address = |id| {
         let known = known.get(&id);
         let written = written.get(&id);
@@ -271,7 +268,7 @@ mod tests {
         // addresses `known`. The zxid, 31, becomes the version `1f`.
         let rewrite = |now: &str, own: u64, known: &[(u64, &str)]| {
             let known = known.iter().map(|(n, it)| (id(*n), ServerAddress::new(*it))).collect();
-            rewritten(now, (id(own), Zxid::new(31), &members), &known, true)
+            rewritten(now, (id(own), Zxid::new(31), &members), &known)
         };
         let first = rewrite("", 1, &[(1, "a:1"), (2, "b:2")]).expect("it is new");
         let lines = "server.1=a:1:0:participant\nserver.2=b:2:0:participant\n";
@@ -290,9 +287,6 @@ mod tests {
         assert_eq!(rewrite(&first, 1, &[(1, "0.0.0.0:1")]), None, "a wildcard replaces nothing");
         let wildcard = first.replace("b:2", "0.0.0.0:2");
         assert_eq!(rewrite(&wildcard, 1, &[(2, "b:2")]), Some(first));
-        let known = [(id(2), ServerAddress::new("b:2"))].into();
-        let beside_older = rewritten(&wildcard, (id(1), Zxid::new(31), &members), &known, false);
-        assert_eq!(beside_older, None, "a member of release 0.2 would write its wildcard again");
     }
 
     #[test]

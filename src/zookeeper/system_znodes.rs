@@ -23,7 +23,6 @@ use crate::{
     node::{Consistency, MemberEntry, RequestError, Status, SubmitError},
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
     path::Path,
-    release::Release,
     zookeeper::{
         options::ServerAddress,
         report::is_serving,
@@ -88,10 +87,6 @@ pub(super) struct Servers {
 struct ConfigInputs {
     members: BTreeMap<NodeId, MemberEntry>,
     known: BTreeMap<NodeId, ServerAddress>,
-    /// Whether entries with a wildcard host, such as `0.0.0.0`, are replaced by a known address. A
-    /// member of release 0.2 would write its own wildcard address back, so this is set only once no
-    /// such member is left.
-    replaces_wildcards: bool,
 }
 
 /// The request in flight.
@@ -322,11 +317,7 @@ impl SystemZnodes {
     }
 
     fn inputs(&self, status: &Status) -> ConfigInputs {
-        ConfigInputs {
-            members: status.members.clone(),
-            known: self.servers.lock().known.clone(),
-            replaces_wildcards: status.release >= Release::V0_3,
-        }
+        ConfigInputs { members: status.members.clone(), known: self.servers.lock().known.clone() }
     }
 
     /// Updates an outdated configuration, on condition that it has not changed since it was read.
@@ -338,7 +329,7 @@ impl SystemZnodes {
             Some(servers::text(&status.members, |id| inputs.known.get(&id).cloned(), status.zxid))
         } else {
             let current = String::from_utf8_lossy(data);
-            servers::rewritten(&current, cluster, &inputs.known, inputs.replaces_wildcards)
+            servers::rewritten(&current, cluster, &inputs.known)
         };
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {

@@ -99,24 +99,6 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Answers a `getChildren` or `getChildren2` of the missing znode `path` as if the znode were
-/// empty, and watches its children. This is for the parent of a lock, if the release of that lock
-/// has removed the parent since the client saw it. The `PathChildrenCache` of the client library
-/// Curator would stop for good on a `NoNode`.
-pub(super) fn watch_no_children(
-    request: &Request<'_>,
-    path: &str,
-    mut watch: impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
-    out: &mut Vec<u8>,
-) -> Result<(), ErrorCode> {
-    let children: i32 = 0;
-    children.write(out);
-    if matches!(request, Request::GetChildren2(_)) {
-        stat_of(&Stat::default()).write(out);
-    }
-    watch(Kind::Children, parse_path(path)?)
-}
-
 /// Restores the watches of a reconnected client (like ZooKeeper's `DataTree.setWatches`). Watches
 /// on znodes that have changed fire immediately, and the others are set.
 pub(super) fn set_watches(

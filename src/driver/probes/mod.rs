@@ -121,8 +121,7 @@ impl Probes {
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
     /// when the member has restarted and is ready. It is renewed while the member is stopping, or
     /// one of its services is closing, so that it outlasts a slow shutdown. Learners may always
-    /// stop, except those that self-healing will promote. Voters of releases before 0.4 count as
-    /// down.
+    /// stop, except those that self-healing will promote.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
     /// quorum. It then takes no part in the cluster for a minute, even if its disk recovers, so
@@ -380,7 +379,7 @@ impl Shared {
     /// Returns the texts for [`Health::warnings`]. The status has the misuses of the node that it
     /// has detected (`mistakes`), and the peers that belong to another cluster (`strangers`).
     fn warnings(&self, status: &Status) -> Vec<String> {
-        let mut warnings = status.certificate_warnings.clone();
+        let mut warnings = status.own_warnings.clone();
         warnings.extend(status.mistakes.iter().map(Mistake::to_string));
         if !status.strangers.is_empty() {
             warnings.push(format!(

@@ -546,9 +546,7 @@ impl Protocol {
             // written. Only the leader writes sooner, when the record lacks an address, the idle
             // state, an invitation to a new instance, or an offer for a tie-break.
             let has_news = status.leader == Some(status.id)
-                && (record.members != own.members
-                    || self.is_idling()
-                    || self.must_invite(status, facts));
+                && (record.members != own.members || self.is_idling() || self.must_invite(facts));
             let has_seen_mark = self.marked_cluster == Some(status.lineage);
             has_news
                 || has_seen_mark
@@ -573,7 +571,7 @@ impl Protocol {
     /// `false` if no read has just finished.
     fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
         own.offer = self.offer_for_renewal(status);
-        own.invitation = self.invitation_for_renewal(status, facts);
+        own.invitation = self.invitation_for_renewal(facts);
         // The line `idle` of the record says that the last voter is idling.
         self.set_idle_line(&mut own, status, facts.now);
         own.positions = self.positions_for_renewal(&own);
@@ -646,8 +644,7 @@ impl Protocol {
                 && (record.state != State::Running
                     || record.members != self.addresses_for_renewal(member))
         });
-        let must_write =
-            is_behind || self.must_make_offer(status) || self.must_invite(status, facts);
+        let must_write = is_behind || self.must_make_offer(status) || self.must_invite(facts);
         if status.leader == Some(status.id) && (must_write || self.register.error().is_some()) {
             return POLL_INTERVAL;
         }

@@ -90,8 +90,6 @@ pub(super) struct Register {
     may_write: bool,
     /// Whether `may_write` outlasts this turn.
     is_write_postponed: bool,
-    /// The unit of the random delay before the next read, if the last write loses a race.
-    retry_slot: Duration,
     /// The times that the latest answered calls have taken, oldest first.
     call_times: VecDeque<Duration>,
     /// The last time at which the anchor has answered a call.
@@ -130,7 +128,6 @@ impl Register {
             write_error: None,
             may_write: false,
             is_write_postponed: false,
-            retry_slot: RETRY_SLOT,
             call_times: VecDeque::new(),
             answered_at: Duration::ZERO,
             write_failed_at: None,
@@ -175,7 +172,7 @@ impl Register {
                 self.write_error = None;
                 // A random delay keeps the same writers from colliding again.
                 let slots = 1 + (self.random_number() % RETRY_SLOTS) as u32;
-                self.extra_read_at = now + self.retry_slot * slots;
+                self.extra_read_at = now + RETRY_SLOT * slots;
             }
         }
 
@@ -206,30 +203,21 @@ impl Register {
     /// caller decides again after the next one.
     pub(super) fn replace(&mut self, mut record: Record) -> bool {
         record.renewal = self.random_number();
-        self.write(record, RETRY_SLOT)
+        self.write(record)
     }
 
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, record: Record) -> bool {
-        // A record without an invitation may be that of a cluster on release 0.7, which never
-        // pauses its renewals. The longest delay after a lost race must then span that cluster's
-        // read and write. Otherwise a renewal would fall between this instance's read and its write
-        // in every try.
-        let mut retry_slot = RETRY_SLOT;
-        if record.invitation.is_none() {
-            retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
-        }
-        self.write(record, retry_slot)
+        self.write(record)
     }
 
     /// Plans the write of `record` for the end of this turn, and completes the fields that no write
     /// may set back. Returns `false` if no read has just finished.
-    fn write(&mut self, mut record: Record, retry_slot: Duration) -> bool {
+    fn write(&mut self, mut record: Record) -> bool {
         if !std::mem::take(&mut self.may_write) {
             return false;
         }
-        self.retry_slot = retry_slot;
         // The nonce keeps any text from being written twice, so the text can serve as a version.
         record.nonce = self.random_number();
         record.zxid = record.zxid.max(self.highest_zxid());

@@ -17,8 +17,8 @@ pub(in crate::member) struct ClusterView {
     pub(in crate::member) members: Vec<MemberView>,
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
-    /// Whether two voters would survive the loss of either. That needs a working anchor, the rules
-    /// of release 0.8, and an open offer in the record.
+    /// Whether two voters would survive the loss of either. That needs a working anchor, and an
+    /// open offer in the record.
     pub(in crate::member) breaks_ties: bool,
 }
 

@@ -18,7 +18,6 @@ use crate::{
         lifecycle::{Lifecycle, LifecycleEvent},
     },
     node::{Role, Status, bootstrap_check::RECENT},
-    release::Release,
 };
 
 impl Controller {
@@ -153,10 +152,9 @@ impl Controller {
         // Such a learner counts as ready, or a rolling update would wait for the whole probation.
         let has_sole_voter = lasting_voters == 1 && voters(status).count() == 1;
         let leader_anchor = leader.and_then(|leader| leader.anchored.as_ref());
-        // Tie-breaks need the rules of release 0.8, and a leader that reaches the anchor. A leader
-        // that has not introduced itself yet is assumed to reach it.
-        let breaks_ties = status.release >= Release::V0_8
-            && leader_anchor.is_none_or(|anchored| anchored.reaches_anchor);
+        // Tie-breaks need a leader that reaches the anchor. A leader that has not introduced itself
+        // yet is assumed to reach it.
+        let breaks_ties = leader_anchor.is_none_or(|anchored| anchored.reaches_anchor);
         let has_probation = has_sole_voter && !breaks_ties;
         if has_probation && !self.has_other_learner(status, leader) {
             return false;

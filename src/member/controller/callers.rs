@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct MetClusters {
     /// The lineages of the clusters to which the configuration has led. `None` stands for the
-    /// members that name no lineage, as those of release 0.2.
+    /// members that are starting, and name no lineage yet.
     configured: BTreeSet<Option<Lineage>>,
     /// The address of the first member of any other cluster that has called.
     stranger_address: Option<String>,
@@ -43,15 +43,10 @@ impl Controller {
     /// Handles a probe that `peer` has sent from `source`. The peer's cluster either becomes one
     /// that this instance may join, or is remembered as a stranger for the operator.
     pub(super) fn note_request(&mut self, source: IpAddr, peer: &Introduction) {
-        // A member of release 0.2 names no lineage, so its cluster was allowed under `None`. A
-        // caller of a newer release belongs to that cluster if such a member lists it as a peer.
-        let is_listed = self.peers.introductions().any(|known| {
-            known.stage == InstanceStage::Member && known.lineage.is_none() && known.lists(peer.id)
-        });
         // A caller that has probed this instance's founder address is accepted too. That address
         // may have passed from a lost member to this instance. If no member responds at any other
         // configured address, such a call is the only way to find the cluster.
-        if is_listed || self.is_called_as_founder(peer) {
+        if self.is_called_as_founder(peer) {
             self.allow_cluster_of(peer);
         }
 
@@ -69,17 +64,11 @@ impl Controller {
 
     /// Returns whether `caller` has sent its probe to a founder address of this instance.
     fn is_called_as_founder(&self, caller: &Introduction) -> bool {
-        self.settings.founders.iter().any(|founder| {
-            let is_addressed = match &caller.vacancy {
-                Some(vacancy) => vacancy == founder,
-                // `vacancy` is the founder address that the caller has probed, unless a running
-                // member holds that address. Releases before 0.6 do not send the field, so it is
-                // enough that they list this founder.
-                None => caller.founders.contains(founder),
-            };
-            // `includes_itself` holds if this instance's own probe of that address has reached it.
-            is_addressed && self.peers.includes_itself(founder)
-        })
+        // `vacancy` is the founder address that the caller has probed, unless a running member
+        // holds that address.
+        let Some(vacancy) = &caller.vacancy else { return false };
+        // `includes_itself` holds if this instance's own probe of that address has reached it.
+        self.settings.founders.contains(vacancy) && self.peers.includes_itself(vacancy)
     }
 
     /// Returns whether this instance has no data, and `peer` is of a cluster that it may not join.

@@ -29,10 +29,7 @@ pub(super) fn member_of_successor<'a>(
     peers.recent(InstanceStage::Member, now).find(|peer| {
         // In release 0.2, a client could write a cluster's own lineage into the list of those that
         // it has replaced, so a member of this cluster does not count.
-        let is_outsider = match peer.lineage {
-            Some(lineage) => lineage != status.lineage,
-            None => peer.id.is_some_and(|id| !status.members.contains_key(&id)),
-        };
+        let is_outsider = peer.lineage.is_some_and(|lineage| lineage != status.lineage);
         peer.succeeded.contains(&status.lineage) && is_outsider
     })
 }

@@ -124,14 +124,7 @@ impl Controller {
                 self.handle_response(address, response, local_ip, now);
                 Responder::Peer(nonce)
             }
-            Err(unanswered) => {
-                // A member of release 0.1 does not respond to probes, but names its id when it
-                // refuses them.
-                if let Some(id) = unanswered.member {
-                    self.directory.merge(id, Location::at(address));
-                }
-                Responder::None(unanswered)
-            }
+            Err(unanswered) => Responder::None(unanswered),
         };
         self.peers.record_probe(address, &sockets, outcome.socket, responder, now);
         self.report.is_idle = false;
@@ -412,5 +405,5 @@ fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), ProbeError> 
         None if answer.bytes.is_empty() => STILL_STARTING,
         None => "its response is malformed",
     };
-    Err(ProbeError { why: why.into(), member: None, is_running: answer.bytes.is_empty() })
+    Err(ProbeError { why: why.into(), is_running: answer.bytes.is_empty() })
 }

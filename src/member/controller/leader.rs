@@ -21,7 +21,6 @@ use crate::{
         reconcile::{ClusterChange, ObservedMember, ObservedMembership},
     },
     node::{Role, Status, Waiting},
-    release::Release,
 };
 
 /// The state that the controller keeps in order to change the membership while its node leads.
@@ -193,7 +192,7 @@ impl Controller {
             applicants: Vec::new(),
             founder_count: founders.len(),
             // This is the leader's condition, which `membership` explains.
-            may_demote: voters_agree && status.release >= Release::V0_3,
+            may_demote: voters_agree,
             awaits_restored_voters: false,
             lacks_stand_in: false,
         }
@@ -363,9 +362,9 @@ impl Controller {
             });
         }
 
-        // A demotion needs release 0.3, which added demotions, and voters that agree on the
-        // founders. During a change of the founders, leaders with different lists would undo each
-        // other's demotions. A voter that lists none has only seeds.
+        // A demotion needs voters that agree on the founders. During a change of the founders,
+        // leaders with different lists would undo each other's demotions. A voter that lists none
+        // has only seeds.
         let voters_agree = members
             .iter()
             .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
@@ -381,7 +380,7 @@ impl Controller {
                 .filter(|id| !status.members.contains_key(id))
                 .collect(),
             founder_count: self.founders().len(),
-            may_demote: voters_agree && status.release >= Release::V0_3,
+            may_demote: voters_agree,
             // A cluster that was restored from a backup serves only once it has enough voters.
             awaits_restored_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
             lacks_stand_in: self

@@ -14,7 +14,6 @@ use crate::{
     collections::CollectOrdered,
     driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
     id::NodeId,
-    member::peers::Responder,
     node::{Role, Status},
 };
 
@@ -126,12 +125,8 @@ impl Controller {
     /// to it. A member without a known address counts as down.
     pub(super) fn is_down(&self, id: NodeId, since: Duration) -> bool {
         let Some(location) = self.directory.get(id) else { return true };
-        let is_missed = self.peers.result(&location.address).is_some_and(|result| {
-            // A member of release 0.1 refuses probes, but names its id, which shows that it runs.
-            let is_refused =
-                matches!(&result.responder, Responder::None(error) if error.member == Some(id));
-            result.received_at >= since && !is_refused
-        });
+        let result = self.peers.result(&location.address);
+        let is_missed = result.is_some_and(|result| result.received_at >= since);
         is_missed && !location.addresses().any(|address| self.peers.leads_to(address, id))
     }
 }

@@ -9,7 +9,6 @@ use crate::{
     driver::probes::stopping::voters,
     member::{introduction::InstanceStage, reconcile::ClusterChange},
     node::{Status, Waiting},
-    release::Release,
 };
 
 impl Controller {
@@ -112,8 +111,7 @@ impl Controller {
         if own_wait == cluster_wait {
             return None;
         }
-        let is_upgraded = status.release >= Release::V0_7;
-        Some(describe_difference("recover_after", own_wait, cluster_wait, is_upgraded))
+        Some(describe_difference("recover_after", own_wait, cluster_wait))
     }
 
     /// Returns a warning if this instance's `outlast_anchor_outage` differs from the value in
@@ -122,38 +120,26 @@ impl Controller {
         // Without automatic recovery, a cluster outlasts any outage.
         status.recover_after?;
         let own_outage = self.settings.outage();
-        let is_upgraded = status.release >= Release::V0_8;
         let in_force = match status.leader? {
-            _ if !is_upgraded => None,
             leader if leader == status.id => own_outage,
             leader => self.introduction_of(leader)?.anchored.as_ref()?.outage,
         };
         if own_outage == in_force {
             return None;
         }
-        Some(describe_difference("outlast_anchor_outage", own_outage, in_force, is_upgraded))
+        Some(describe_difference("outlast_anchor_outage", own_outage, in_force))
     }
 }
 
-/// Describes the option `name`, whose `own` value differs from that in force. `is_upgraded` is
-/// whether the cluster has finished its upgrade to the release that added the option.
-fn describe_difference(
-    name: &str,
-    own: Option<Duration>,
-    in_force: Option<Duration>,
-    is_upgraded: bool,
-) -> String {
+/// Describes the option `name`, whose `own` value differs from that in force.
+fn describe_difference(name: &str, own: Option<Duration>, in_force: Option<Duration>) -> String {
     let describe = |value: Option<Duration>| match value {
         Some(time) => format!("{time:?}"),
         None => "off".to_owned(),
     };
-    let remedy = if is_upgraded {
-        "the cluster follows its leader, so give all instances the same option"
-    } else {
-        "it takes effect once the upgrade of the cluster is finished"
-    };
     format!(
-        "`{name}` is {} on this instance, but {} in the cluster: {remedy}",
+        "`{name}` is {} on this instance, but {} in the cluster: the cluster follows its leader, \
+         so give all instances the same option",
         describe(own),
         describe(in_force)
     )

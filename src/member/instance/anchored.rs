@@ -185,11 +185,7 @@ impl Instance {
 
     /// Writes the file `FOUNDING`, by which the instance recognizes its own record after a crash.
     pub(super) fn save_intent(&mut self, lineage: Lineage) -> Result<(), WalError> {
-        let mut text = lineage.to_string();
-        if self.controller.lock().settings().recover_after().is_some() {
-            text.push_str(RECOVERY_SUFFIX);
-        }
-        self.dir.write(FOUNDING, text.as_bytes())?;
+        self.dir.write(FOUNDING, lineage.to_string().as_bytes())?;
         self.has_anchor_files = true;
         Ok(())
     }
@@ -362,7 +358,5 @@ impl SurvivorFile {
     }
 }
 
-/// Makes the file `FOUNDING` unreadable for release 0.6, which has no automatic recovery. After a
-/// rollback, that release would finish the founding, and its cluster would go on serving after the
-/// record's wait has let another one start.
+/// The end of the file `FOUNDING` if 0.7 to 0.9 have written it with automatic recovery.
 const RECOVERY_SUFFIX: &str = " recovers";

@@ -273,22 +273,6 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     assert_eq!(process.reads, 1, "it is at rest regardless");
 }
 
-/// Release 0.6 has no automatic recovery. If it could read the intent after a rollback, it would
-/// finish the founding, and go on serving after the record's wait has let another cluster start.
-/// With `recover_after`, the file therefore has a suffix that the parser of 0.6 rejects.
-#[test]
-fn release_0_6_cannot_read_the_intent_of_a_founder_that_recovers() {
-    use crate::config::RecoveryWait;
-    let process = Process::new(&MemoryFs::new(), true);
-    let mut settings = process.instance.controller.lock().settings().clone();
-    settings.anchor.as_mut().unwrap().recover_after = RecoveryWait::new(RecoveryWait::MIN);
-    *process.instance.controller.lock() = Controller::new(settings);
-    let mut process = process.started();
-    process.run_until(|process| process.has(FOUNDING));
-    let text = String::from_utf8(process.file(FOUNDING).unwrap()).unwrap();
-    assert_eq!(Lineage::from_hex(&text), None);
-}
-
 #[test]
 fn a_founder_at_rest_has_no_intent_and_reads_its_anchor_once_in_five_seconds() {
     let mut process = Process::founder(true);

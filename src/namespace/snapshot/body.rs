@@ -28,6 +28,7 @@ use crate::{
             session_to_proto, stat_from_proto, stat_to_proto, stored_acl_from_bytes,
         },
         quota::{self, Metered},
+        rules::Rules,
         session::{Opener, Session},
         sessions::Sessions,
         snapshot::{COUNTER_MAX, change::decode_and_undo, check, version_under},
@@ -91,8 +92,9 @@ impl SnapshotBody {
         check(head.history_floor <= head.zxid, "the history starts after the last zxid")?;
         // Release 0.1 does not write this field, so 0 stands for that release.
         let release = Release::from_field(head.release);
+        let rules = Rules::of(release);
         check(
-            head.version == version_under(release),
+            head.version == version_under(rules),
             "the format version does not match the release",
         )?;
         // A missing lineage must be encoded as no bytes.
@@ -116,19 +118,19 @@ impl SnapshotBody {
         // predecessors whose tree it continues.
         let uses_recovery = ancestry.recovery.is_some() || ancestry.inherited.is_some();
         check(
-            !uses_recovery || (head.anchored && release >= Release::V0_7),
+            !uses_recovery || (head.anchored && rules.has_recovery),
             "automatic recovery needs an anchor, and the rules of release 0.7 or later",
         )?;
         check(
-            !head.anchored || release >= Release::V0_6,
+            !head.anchored || rules.has_anchors,
             "a cluster with an anchor must use the rules of release 0.6 or later",
         )?;
         check(
-            !ancestry.is_restored() || release >= Release::V0_3,
+            !ancestry.is_restored() || rules.has_ancestry,
             "a restored cluster must use the rules of release 0.3 or later",
         )?;
         check(
-            !head.allows_short_sessions || release >= Release::V0_5,
+            !head.allows_short_sessions || rules.has_short_sessions,
             "short sessions need the rules of release 0.5 or later",
         )?;
         let body = Self {
@@ -325,7 +327,7 @@ impl SnapshotBody {
         // 0 stands for no fingerprint.
         let fingerprint = NonZeroU64::new(item.fingerprint).map(Fingerprint);
         check(
-            fingerprint.is_none() || self.state.release >= Release::V0_8,
+            fingerprint.is_none() || self.state.rules().keeps_fingerprints,
             "a reply's fingerprint needs the rules of release 0.8 or later",
         )?;
         let canonical = cached_to_proto(*id, item.seq, &reply, fingerprint);
@@ -441,10 +443,9 @@ impl SnapshotBody {
         )?;
         check(
             // `since_us` is the start of a TTL, or of an empty container's grace period. Neither an
-            // ephemeral znode nor the root can have one. A transient container exists only under
-            // the rules of 0.8 or later.
+            // ephemeral znode nor the root can have one.
             item.since_us <= state.clock_us
-                && (!stat.is_transient || state.release >= Release::V0_8)
+                && (!stat.is_transient || state.rules().has_transient_containers)
                 && (item.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
                 && (stat.lifetime == Lifetime::Unlimited || (stat.owner.is_none() && !is_root)),
             "the znode's lifetime is not valid",

@@ -183,7 +183,7 @@ pub(super) fn encode_head(
 ) -> (BytesMut, u32) {
     let head = proto::SnapshotHead {
         // The format must be one that all members can read under the cluster's rules.
-        version: version_under(state.release),
+        version: version_under(state.rules()),
         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
         parameters: Some(state.parameters.to_proto()),
         clock_us: state.clock_us,

@@ -12,6 +12,7 @@ mod encode;
 
 use thiserror::Error;
 
+use super::rules::Rules;
 use crate::{config::Parameters, id::ClusterId, op::Acl, path::Path, release::Release};
 
 #[cfg(feature = "zookeeper")]
@@ -85,13 +86,9 @@ fn check(holds: bool, what: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(what) }
 }
 
-/// Returns the format version for a state that needs at least `release`. While that is the first
-/// release, the cluster may still have members of that release, which read only version 1.
-fn version_under(release: Release) -> u32 {
-    match release {
-        Release::FIRST => 1,
-        _ => SNAPSHOT_VERSION,
-    }
+/// Returns the format version of a state under `rules`.
+fn version_under(rules: Rules) -> u32 {
+    if rules.records_release { SNAPSHOT_VERSION } else { 1 }
 }
 
 /// The newest version of the snapshot format.

@@ -139,8 +139,7 @@ struct Founder {
 }
 
 /// Returns the time for which empty founders listen for an existing cluster. A sole founder listens
-/// for longer, because there is no other founder that could hear of the cluster. Its period also
-/// covers members of release 0.2, which probe less often.
+/// for longer, because there is no other founder that could hear of the cluster.
 pub(crate) fn listening_period(founders: usize) -> Duration {
     Duration::from_secs(if founders == 1 { 5 } else { 3 })
 }

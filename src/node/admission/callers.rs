@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use super::{Action, Admission, Context, context::PROBES_SINCE};
+use super::{Action, Admission, Context};
 use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, StoreId},
@@ -20,8 +20,7 @@ use crate::{
 pub(super) struct Callers {
     /// The clusters of which a member has answered at a configured address.
     reached_clusters: BTreeSet<Lineage>,
-    /// The stores that have answered at a configured address, and those of callers whose release
-    /// does not answer probes.
+    /// The stores that have answered at a configured address.
     reached_stores: BTreeSet<StoreId>,
     /// The first caller that has the data of a cluster, and had not been reached when it called.
     first_caller: Option<CallingProcess>,
@@ -122,11 +121,6 @@ impl Admission {
         let from = frame.from;
         let store = frame.incarnation.store;
         let hello = frame.body.hello();
-        // A caller of a release before `PROBES_SINCE` answers no probe, so the server could never
-        // join its cluster unless the call counts.
-        if hello.is_some_and(|hello| hello.release < PROBES_SINCE) {
-            self.note_reached(cx, store, Lineage::NONE, out);
-        }
 
         // Only the frames of an existing cluster are refused. Empty founders greet and reject each
         // other as well, and must be able to bootstrap.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use super::{Action, Admission, Context, removal_notice};
+use super::{Action, Admission, Context};
 use crate::{
     collections::{CollectOrdered, SmallMap},
     id::{Lineage, NodeId},
@@ -101,10 +101,6 @@ impl Admission {
                 // probed. `reject_if_removed` answers its response with a removal notice, unless
                 // the response shows that the address now belongs to another cluster.
                 self.send_probe(cx, peer, out);
-                if !cx.members_answer_probes() {
-                    // A server of an earlier release would never respond, so it is told at once.
-                    out.push(Action::Send(peer, removal_notice(None)));
-                }
             }
         }
     }

@@ -139,11 +139,6 @@ impl Context<'_> {
             && !self.configured_members().into_iter().any(|id| self.is_outsider(id))
     }
 
-    /// Returns `true` if the rules in force guarantee that every member answers probes.
-    pub(super) fn members_answer_probes(&self) -> bool {
-        self.rules >= PROBES_SINCE
-    }
-
     /// Returns `true` if the sender of `probe` has the same history as this member.
     pub(super) fn shares_lineage(&self, probe: PeerProbe) -> bool {
         probe.lineage != Lineage::NONE && probe.lineage == self.lineage
@@ -169,8 +164,6 @@ impl Context<'_> {
     }
 }
 
-/// The first release that answers probes.
-pub(super) const PROBES_SINCE: Release = Release::V0_3;
 /// The number of election timeouts without a frame after which a member or a leader counts as
 /// missing. That is a stronger condition than a lack of `is_responsive`, for which one suffices.
 pub(super) const MISSING_ELECTIONS: u64 = 3;

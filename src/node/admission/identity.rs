@@ -763,7 +763,7 @@ impl StoreIdentity {
             reply,
             opening: self.opening.clone(),
             receiver: None,
-            release: Release::FIRST,
+            release: Release::OWN,
             disk_full: false,
             member_since_ms: 0,
             agrees: false,

@@ -18,6 +18,7 @@
 //! | `founding`, `bootstrap_check` | May this empty founder bootstrap a cluster? |
 //! | `callers` | May this empty server join the cluster that contacts it? |
 //! | `strangers` | Does a sender belong to another cluster with the same name? |
+//! | `outdated` | Does a sender run a release that is too old? |
 //! | `configured` | Do the configured peers belong to this cluster? |
 //! | `numbered` | Which member id does a numbered server have now? |
 
@@ -29,6 +30,7 @@ mod founding;
 mod greetings;
 mod identity;
 mod numbered;
+mod outdated;
 mod strangers;
 mod verdict;
 
@@ -45,7 +47,7 @@ pub(crate) use self::founding::Findings;
 pub(crate) use self::founding::PresenceSource;
 use self::{
     callers::Callers, configured::ConfiguredPeers, founding::Bootstrap, numbered::Replacements,
-    strangers::Strangers, verdict::Refusals,
+    outdated::OutdatedPeers, strangers::Strangers, verdict::Refusals,
 };
 pub use self::{configured::Conflict, identity::LocalRecordError};
 pub(super) use self::{
@@ -78,6 +80,8 @@ pub(super) struct Admission {
     configured: ConfiguredPeers,
     /// The ids under which numbered servers answer now.
     replacements: Replacements,
+    /// The peers that are refused for their release.
+    outdated: OutdatedPeers,
 }
 
 /// An effect of a decision, which the node must carry out before it passes the next input.
@@ -106,6 +110,7 @@ impl Admission {
             callers: Callers::default(),
             configured: ConfiguredPeers::default(),
             replacements: Replacements::default(),
+            outdated: OutdatedPeers::default(),
         }
     }
 

@@ -145,15 +145,15 @@ impl Admission {
         let may_yield = !self.has_state(cx) || self.is_sole_founder_and_voter(cx);
         // A leader stops sending to a member that it has removed, so a member that still has a
         // leader has not been removed. The sender may belong to a copy of the cluster. A member
-        // that has just started counts as having a leader too, because until its log is applied,
-        // `members_answer_probes` below may be wrong.
+        // that has just started counts as having a leader too, because until its log is applied, it
+        // may lack its lineage below.
         if !may_yield && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
             return false;
         }
         // A restored cluster must always check, because the survivors of its predecessor reject it.
-        // Otherwise no probe is needed if this member yields to any cluster, and none is possible
-        // if the sender's release may not answer.
-        if !cx.ancestry.is_restored() && (may_yield || !cx.members_answer_probes()) {
+        // Otherwise no probe is needed if this member yields to any cluster, and none is of use if
+        // it has no lineage to compare.
+        if !cx.ancestry.is_restored() && (may_yield || cx.lineage == Lineage::NONE) {
             return true;
         }
 
@@ -329,9 +329,8 @@ impl Admission {
         }
 
         let Some(probe) = self.strangers.latest_probe(from, store) else {
-            // The sender must name its lineage first. That cannot be demanded under older rules,
-            // where the leader may be of a release that does not answer probes.
-            if would_be_pinned && self.has_state(cx) && cx.members_answer_probes() {
+            // The sender must name its lineage first.
+            if would_be_pinned && self.has_state(cx) {
                 self.probe_once_per_tick(cx, from, out);
                 return Err(StepError::Refused { from, why: "it has not named its cluster yet" });
             }

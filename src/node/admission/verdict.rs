@@ -13,7 +13,6 @@ use crate::{
     id::{Incarnation, NodeId},
     mutant::Mutant,
     node::{Ended, StepError},
-    release::Release,
     wire::{Body, DurablePromise, Frame, PeerProbe, Pin, Refusal},
 };
 
@@ -113,6 +112,9 @@ impl Admission {
             return Ok(Verdict::Consumed);
         }
 
+        // The release is recorded first, so that the status names it whichever check refuses the
+        // frame. Its refusal comes after the checks that collect the evidence of another cluster.
+        let release_check = self.check_release(cx, frame);
         // An empty server refuses the frames of a cluster that its configuration does not lead to.
         // That comes first, so that a rejection by such a cluster does not stop the server.
         self.check_caller(cx, frame, out)?;
@@ -130,6 +132,7 @@ impl Admission {
         } else {
             self.check_contact_before_bootstrap(cx, frame, out)?;
         }
+        release_check?;
         self.check_new_boot(cx, frame, out)?;
         self.check_store(cx, frame, out)
     }
@@ -229,11 +232,7 @@ impl Admission {
         if let Some(hello) = frame.body.hello() {
             // A `Hello` that names this boot counts even if it asks for a reply. Two members that
             // have both restarted send only those, and would otherwise never accept each other.
-            let names_this_boot = hello.answers == Some(self.identity.own.boot.nonce);
-            // An earlier release names no boot, so any of its `Hello`s that asks for no reply
-            // counts as an answer.
-            let is_old_answer = hello.release < ANSWERED_BOOT_SINCE && !hello.reply;
-            let is_answer = names_this_boot || is_old_answer;
+            let is_answer = hello.answers == Some(self.identity.own.boot.nonce);
             // An empty member has no cluster to protect from a copy.
             if is_answer || !self.has_state(cx) || Mutant::CopyReplacesMember.active() {
                 return Ok(());
@@ -368,7 +367,5 @@ pub(in crate::node) fn removal_notice(answers: Option<u64>) -> Body {
     }
 }
 
-/// The first release whose `Hello` names the boot to which it responds.
-const ANSWERED_BOOT_SINCE: Release = Release::V0_6;
 /// The election timeouts after its start within which a server dials every member that it can.
 const DIAL_ELECTIONS: u64 = 10;

@@ -177,6 +177,16 @@ impl Node {
         self.admission.waits_for_approval()
     }
 
+    /// Returns the warning about peers that are refused for their release.
+    pub(in crate::node) fn outdated_peers_warning(&self) -> Option<String> {
+        self.admission.outdated_peers_warning(&self.admission_context())
+    }
+
+    /// Returns the wait of a member that needs peers which it refuses for their release.
+    pub(in crate::node) fn waits_for_outdated_peers(&self) -> Option<Waiting> {
+        self.admission.waits_for_outdated_peers(&self.admission_context())
+    }
+
     /// Returns the wait of an empty server that has met only a cluster that it may not join.
     pub(in crate::node) fn waits_for_stranger(&self) -> Option<Waiting> {
         self.admission.waits_for_stranger(&self.admission_context())

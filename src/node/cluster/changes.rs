@@ -9,7 +9,6 @@ use crate::{
     consensus::{ChangeError, MembershipChange},
     id::NodeId,
     node::{Ended, MembershipError, Node, Output, RequestError, StepError, Ticket, Unknown},
-    release::Release,
     wire::{Body, ChangeAsk, ChangeRefusal},
 };
 
@@ -141,9 +140,7 @@ impl Node {
             return Err(StepError::Message { from, why });
         };
         if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
-            let understands_no_majority_left =
-                self.releases.of(from) >= Some(NO_MAJORITY_LEFT_SINCE);
-            let why = why.map(|why| encode_refusal(why, understands_no_majority_left));
+            let why = why.map(encode_refusal);
             self.send(from, Body::ChangeRefused { context, why });
         }
         Ok(())
@@ -285,10 +282,6 @@ impl Node {
                 self.send_removal(id, None);
                 Err(Some(RequestError::Membership(MembershipError::IdReused(id))))
             }
-            // A demotion needs the rules of a later release than the first. The requesting member
-            // has checked that they are in force, but this leader may not have applied that entry
-            // yet.
-            MembershipChange::Demote(_) if self.check_release(DEMOTION_SINCE).is_err() => Err(None),
             // This leader has stopped serving until it has a successor, and a further voter could
             // be elected and serve meanwhile (see `replication::suspension`).
             MembershipChange::Promote(_) if self.defers_promotion() => Err(None),
@@ -358,11 +351,10 @@ fn to_request_error(error: ChangeError) -> Option<RequestError> {
 }
 
 /// Encodes a rejection for the wire, as a reason code with a member id and a number, which are 0 if
-/// the reason has none. A member of release 0.1 does not know `NoMajorityLeft`, and receives the
-/// nearest reason, `LastVoter`, instead.
-fn encode_refusal(why: RequestError, understands_no_majority_left: bool) -> ChangeRefusal {
+/// the reason has none.
+fn encode_refusal(why: RequestError) -> ChangeRefusal {
     let (reason, node, number) = match why {
-        RequestError::NoMajorityLeft { silent } if understands_no_majority_left => {
+        RequestError::NoMajorityLeft { silent } => {
             return ChangeRefusal { reason: NO_MAJORITY_LEFT, node: 0, number: 0, silent };
         }
         RequestError::Membership(why) => why.to_numbers(),
@@ -380,14 +372,10 @@ fn decode_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
     MembershipError::from_numbers((reason, node, number)).map(RequestError::Membership)
 }
 
-/// The first release that can demote a voter.
-pub(in crate::node) const DEMOTION_SINCE: Release = Release::V0_3;
 /// The reason code of `MembershipError::LastVoter`.
 const LAST_VOTER: u32 = 8;
 /// The reason code of `RequestError::NoMajorityLeft`.
 const NO_MAJORITY_LEFT: u32 = 10;
-/// The first release that understands `NO_MAJORITY_LEFT`.
-const NO_MAJORITY_LEFT_SINCE: Release = Release::V0_2;
 
 #[cfg(test)]
 mod tests {
@@ -410,16 +398,9 @@ mod tests {
         ];
         let no_majority = RequestError::NoMajorityLeft { silent: BTreeSet::from([id]) };
         let errors = membership.map(RequestError::Membership);
-        for error in errors.into_iter().chain([no_majority.clone()]) {
-            // The flag says whether the receiver understands `NoMajorityLeft`.
-            assert_eq!(decode_refusal(encode_refusal(error.clone(), true)), Some(error));
+        for error in errors.into_iter().chain([no_majority]) {
+            assert_eq!(decode_refusal(encode_refusal(error.clone())), Some(error));
         }
-        let last = RequestError::Membership(MembershipError::LastVoter);
-        assert_eq!(
-            decode_refusal(encode_refusal(no_majority, false)),
-            Some(last),
-            "to release 0.1"
-        );
         let silent = BTreeSet::new();
         // No reason has the code 12.
         let unknown = ChangeRefusal { reason: 12, node: 7, number: 0, silent: silent.clone() };

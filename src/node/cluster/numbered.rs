@@ -184,7 +184,7 @@ pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
 /// A server whose marker is a member or a removed id is not promoted automatically, even if a
 /// configuration lists that server as a voter. The server's real id later replaces the marker,
 /// which then stays among the removed ids. Those are replicated for good, so the marker outlasts
-/// restarts and changes of the leader, and earlier releases need not understand it.
+/// restarts and changes of the leader.
 pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId> {
     let number = id.as_u64() % modulus;
     NodeId::new(modulus.get().checked_mul(MARKER_FACTOR)?.checked_add(number)?)

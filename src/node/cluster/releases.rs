@@ -11,7 +11,7 @@ use crate::{
     command::Command,
     config::{NEW_HISTORY_BYTES, Parameters},
     id::{Lineage, NodeId},
-    node::{Node, SubmitError},
+    node::{Node, SubmitError, Waiting},
     release::Release,
 };
 
@@ -48,7 +48,7 @@ impl Releases {
     }
 
     /// Returns the release that `member` has announced.
-    pub(in crate::node) fn of(&self, member: NodeId) -> Option<Release> {
+    fn of(&self, member: NodeId) -> Option<Release> {
         self.announced.get(&member).copied()
     }
 }
@@ -63,12 +63,14 @@ impl Node {
         Some(Upgrade { to, held_back_by: self.members_before(to) })
     }
 
-    /// Returns the release of a member. Until it has sent a `Hello`, assumes the first release.
+    /// Returns the release of a member. One that has sent no accepted `Hello` counts as the floor,
+    /// because it cannot take part with an earlier release, and must not keep the others from
+    /// serving.
     fn release_of(&self, member: NodeId) -> Release {
         if member == self.config.id {
             return self.config.release;
         }
-        self.releases.of(member).unwrap_or(Release::FIRST)
+        self.releases.of(member).unwrap_or(Release::FLOOR)
     }
 
     /// Returns the members that are not known to run `release` or a later one.
@@ -83,12 +85,22 @@ impl Node {
         releases.fold(self.config.release.rules(), Release::min)
     }
 
-    /// Fails unless the rules of `needed` are in force.
-    pub(in crate::node) fn check_release(&self, needed: Release) -> Result<(), SubmitError> {
-        if self.namespace.release() >= needed {
-            return Ok(());
+    /// Returns `true` while the applied state has rules under which no member of this release
+    /// serves. The member replicates, votes and makes snapshots meanwhile, but holds requests.
+    pub(in crate::node) fn is_below_release_floor(&self) -> bool {
+        self.namespace.release() < Release::FLOOR
+    }
+
+    /// Returns the wait of a member that has caught up with a leader, and is still below the floor.
+    /// Any other member below the floor is not ready for another reason.
+    pub(in crate::node) fn waits_for_rules(&self) -> Option<Waiting> {
+        if !self.is_below_release_floor()
+            || self.consensus.leader().is_none()
+            || self.lag().is_some()
+        {
+            return None;
         }
-        Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
+        Some(Waiting::Rules(self.namespace.release()))
     }
 
     /// Returns the rules that an administrator's request to finish the upgrade activates: those of
@@ -103,21 +115,17 @@ impl Node {
         }
     }
 
-    /// On the leader, raises the rules to those of the oldest member's release when that is due.
+    /// On the leader, raises the rules to the floor at once, and to those of the oldest member's
+    /// release when that is due.
     ///
     /// The target may be older than the leader's own release. Otherwise the rules in force in a
     /// mixed cluster would depend on which member happens to lead.
     pub(in crate::node) fn tick_releases(&mut self) {
         let target = self.common_release();
-        if target <= self.namespace.release() {
+        if self.leadership.is_none() || target <= self.namespace.release() {
             self.releases.supported = None;
             return;
         }
-        let limits = self.founding_limits();
-        let Some(leadership) = &mut self.leadership else {
-            self.releases.supported = None;
-            return;
-        };
 
         // Each release gets the full delay, so that the upgrade to it can be rolled back.
         let tick = self.clock.tick;
@@ -127,45 +135,46 @@ impl Node {
         };
         self.releases.supported = Some(Supported { release: target, since_tick });
 
-        // A cluster gets its lineage with its first commands. A new one has no upgrade to roll
-        // back, so it does not wait.
-        let is_new = self.namespace.lineage() == Lineage::NONE;
+        // A new cluster has no upgrade to roll back, so it does not wait.
+        let is_new = self.is_first_leader();
+        let is_due = is_new || tick - since_tick >= self.config.upgrade_delay_ticks();
+        let is_below_release_floor = self.is_below_release_floor();
+        let limits = if is_new { self.founding_limits() } else { None };
+        let Some(leadership) = &mut self.leadership else { return };
         // The first leader proposes the limits directly after the upgrade, whose rules they need.
         if let Some(limits) = limits {
             leadership.propose_founding(target, &limits);
-        } else if is_new || tick - since_tick >= self.config.upgrade_delay_ticks() {
+        } else if is_due {
             leadership.propose_release(target);
+        } else if is_below_release_floor {
+            leadership.propose_release(Release::FLOOR);
         }
+    }
+
+    /// Returns `true` if no command precedes those of this leader's term.
+    ///
+    /// A cluster gets its lineage with its first commands. A state without one proves nothing by
+    /// itself, because after a crash this member may not know yet that its log is committed.
+    fn is_first_leader(&self) -> bool {
+        let term = Some(self.consensus.term());
+        let mut unapplied = self.log.applied + 1..=self.consensus.last_index();
+        self.namespace.lineage() == Lineage::NONE
+            && !unapplied.any(|index| {
+                self.consensus.term_at(index) != term && self.consensus.has_data(index)
+            })
     }
 
     /// On the first leader of a new cluster, returns the command that shortens its history of
     /// changes, which saves memory (docs/design/releases.md, "Limits").
     ///
-    /// The bootstrap snapshot cannot have the shorter limit, because founders of all releases must
-    /// agree on that snapshot.
+    /// The bootstrap snapshot cannot have the shorter limit, because founders of 0.9 must build the
+    /// same snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
-        // This is narrower than the test for an immediate upgrade: a cluster that is restored or
-        // has an anchor starts under later rules than the first, and keeps its limits.
-        let is_new = self.is_leader()
-            && self.namespace.lineage() == Lineage::NONE
-            && self.namespace.release() == Release::FIRST;
-        // A configured limit is kept. The shorter history is the default only of 0.4 and later, so
-        // it applies only if all founders run such a release.
-        if !is_new
-            || self.config.is_history_configured
-            || !self.members_before(Release::V0_4).is_empty()
-        {
+        // A cluster that is restored or has an anchor starts under later rules than the first, and
+        // keeps its limits. A configured limit is kept too.
+        if self.namespace.release() != Release::FIRST || self.config.is_history_configured {
             return None;
         }
-
-        // The entries of an earlier leader may set other limits, which must not be overwritten.
-        let term = Some(self.consensus.term());
-        for index in self.log.applied + 1..=self.consensus.last_index() {
-            if self.consensus.term_at(index) != term && self.consensus.has_data(index) {
-                return None;
-            }
-        }
-
         let limits =
             Parameters { history_bytes_max: NEW_HISTORY_BYTES, ..*self.namespace.parameters() };
         let ticket = self.pending.take_ticket();

@@ -9,7 +9,6 @@ use crate::{
     id::NodeId,
     mutant::Mutant,
     node::Node,
-    release::Release,
     wire::RaftMessage,
 };
 
@@ -82,10 +81,8 @@ impl Node {
 
     /// On the leader of two voters, confirms the open offer for the present processes of both.
     pub(in crate::node) fn confirm_offer(&mut self) {
-        // A member of an earlier release could not decode the entry.
-        let has_rules = self.namespace.release() >= Release::V0_8;
         let offer = match self.ties.recorded_offer {
-            RecordedOffer::Open(offer) if has_rules => Some(offer),
+            RecordedOffer::Open(offer) => Some(offer),
             _ => None,
         };
         self.consensus.set_open_offer(offer);

@@ -18,7 +18,6 @@ use crate::{
     id::{Lineage, NodeId, Zxid},
     mutant::Mutant,
     node::Node,
-    release::Release,
 };
 
 /// The lengths that the `Member` asks of a permit, beyond the one that the cluster wait gives.
@@ -38,7 +37,7 @@ pub(crate) struct PermitRequest {
     pub(crate) commit: Commit,
     /// The position of this request among those of its term.
     pub(crate) number: u64,
-    /// The lengths that the `Member` has asked for, even if the rules in force do not allow them.
+    /// The lengths that the `Member` has asked for.
     pub(crate) needs: PermitNeeds,
     /// The time at which the last confirmed read round began. A quorum has answered that round, so
     /// this leader had not been deposed by that time.
@@ -157,16 +156,12 @@ impl Node {
     }
 
     /// Chooses the length of the next permit, and the waits that the record needs for it.
-    fn plan_renewal(&self, asked: PermitNeeds) -> Option<PermitRequest> {
+    fn plan_renewal(&self, needs: PermitNeeds) -> Option<PermitRequest> {
         let gate = &self.leadership.as_ref()?.gate;
         // This is the time by which leases are counted, which can be later than that of the last
         // tick.
         let now = self.clock.counted_until;
         let cluster_wait = self.namespace.recovery();
-        // Longer permits need the rules of 0.8, because a deposed leader of 0.7 could replace a
-        // longer wait in the record with the cluster wait.
-        let has_rules = self.namespace.release() >= Release::V0_8;
-        let needs = if has_rules { asked } else { PermitNeeds::default() };
 
         let usual_time =
             cluster_wait.map_or(Duration::ZERO, |cluster_wait| cluster_wait.wait.permit_time());
@@ -200,7 +195,7 @@ impl Node {
             lineage: self.namespace.lineage(),
             commit: Commit { term: self.consensus.term(), index: self.consensus.commit() },
             number: gate.requests + 1,
-            needs: asked,
+            needs,
             confirmed_at: gate.confirmed_at,
             cluster_wait,
             zxid: self.namespace.zxid(),
@@ -218,11 +213,13 @@ impl Node {
     /// Proposes `wait` as the cluster wait, if that is possible now. Otherwise the next renewal
     /// tries again.
     fn propose_cluster_wait(&mut self, wait: Option<RecoveryWait>) {
-        // A member of 0.6 could not apply the entry, and would lead without a permit.
-        let has_rules = self.namespace.release() >= Release::V0_7;
+        // The entry could overtake the raise to the floor, and the rules before it may ignore it.
+        if self.is_below_release_floor() {
+            return;
+        }
         // Raft accepts no proposal while the node is blocked by its disk, or has a write to the log
         // that the host has not drained yet.
-        if !has_rules || self.check_no_write().is_err() {
+        if self.check_no_write().is_err() {
             return;
         }
         // The entry bypasses the leader's buffer of commands, which waits at the gate.

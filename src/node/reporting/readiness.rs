@@ -142,8 +142,6 @@ impl Status {
     /// A [self-healing](crate::driver::HostBuilder::self_healing) server that replaces a voter must
     /// also vote.
     ///
-    /// A member of a release before 0.4 does not measure how far it is behind.
-    ///
     /// # Errors
     ///
     /// Returns the reason why the member should not receive requests.

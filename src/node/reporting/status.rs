@@ -134,8 +134,8 @@ pub struct Status {
     /// The latest losses of a leader, oldest first. Only for the command line.
     #[doc(hidden)]
     pub elections: Vec<Election>,
-    /// The subset of `warnings` that concerns certificates.
-    pub(crate) certificate_warnings: Vec<String>,
+    /// The subset of `warnings` that comes from the node itself, and not from its owner.
+    pub(crate) own_warnings: Vec<String>,
     /// The reason why this member's tree does not count as recent. The member is not ready while
     /// there is one.
     pub(crate) lag: Option<Lag>,
@@ -508,8 +508,9 @@ impl Node {
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.rejected_counts().iter();
         let now = Duration::from_millis(self.clock.now.wall_ms);
-        let certificate_warnings: Vec<String> =
+        let mut own_warnings: Vec<String> =
             self.certificates.iter().filter_map(|certificate| certificate.warning(now)).collect();
+        own_warnings.extend(self.outdated_peers_warning());
         Status {
             id: self.config.id,
             incarnation: self.admission.incarnation(),
@@ -526,8 +527,8 @@ impl Node {
             predecessors: self.namespace.ancestry().predecessors.to_vec(),
             configured: self.configured_members(),
             applicants: self.applicants(),
-            warnings: [&self.owner.warnings[..], &certificate_warnings].concat(),
-            certificate_warnings,
+            warnings: [&self.owner.warnings[..], &own_warnings].concat(),
+            own_warnings,
             elections: self.elections.recent.iter().cloned().collect(),
             mistakes: self.mistakes(),
             members: self.membership.members.clone(),
@@ -583,6 +584,10 @@ impl Node {
     /// Returns the condition that keeps this member from participating. If several apply, this is
     /// the one to resolve first.
     pub(in crate::node) fn waiting(&self) -> Option<Waiting> {
+        // The other reasons would blame the network or the configuration for these peers' silence.
+        if let Some(waiting) = self.waits_for_outdated_peers() {
+            return Some(waiting);
+        }
         // This is an empty member that has met only a cluster which it may not join.
         if let Some(waiting) = self.waits_for_stranger() {
             return Some(waiting);
@@ -629,6 +634,7 @@ impl Node {
             .map(Waiting::Conflict)
             .or_else(|| self.waits_after_restore())
             .or_else(|| self.waits_for_anchor())
+            .or_else(|| self.waits_for_rules())
     }
 
     /// Returns the unresponsive voters, if their absence prevents an election.

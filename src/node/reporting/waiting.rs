@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{id::NodeId, node::Conflict, request::listed};
+use crate::{id::NodeId, node::Conflict, release::Release, request::listed};
 
 /// A condition that keeps a member from participating in its cluster.
 ///
@@ -11,8 +11,8 @@ use crate::{id::NodeId, node::Conflict, request::listed};
 #[non_exhaustive]
 pub enum Waiting {
     /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. Or the
-    /// majority of a self-healing cluster has lost its storage. The text gives the reason and the
-    /// remedy.
+    /// majority of a self-healing cluster has lost its storage, or the peers that this member needs
+    /// run a release before 0.9. The text gives the reason and the remedy.
     Cluster(String),
     /// The bootstrap needs all founders to agree on each other's stores (data directories), and
     /// these founders have not confirmed that yet. Start them, and check the addresses and
@@ -84,6 +84,11 @@ pub enum Waiting {
     /// one that is being rescued. Restore the members' access to the anchor. The cluster then
     /// resumes by itself.
     Anchor,
+    /// The cluster still has the rules of this release, which precedes 0.9, and this member does
+    /// not serve under them. A leader of 0.10 or later raises them at once. Under a leader of 0.9,
+    /// [finish the upgrade](crate::manual::upgrading#finishing-an-upgrade) to 0.9. If a member that
+    /// is down holds that back, transfer the leadership to this member.
+    Rules(Release),
 }
 
 impl Waiting {
@@ -155,6 +160,14 @@ impl Waiting {
             Self::Anchor => f.write_str(
                 "the cluster has paused, because its leader cannot renew the record in the anchor: \
                  restore the members' access to the anchor; the cluster then resumes by itself",
+            ),
+            Self::Rules(rules) => write!(
+                f,
+                "the cluster still has the rules of release {rules}, and this member serves only \
+                 under those of {floor} or later: if this persists, finish the upgrade to {floor} \
+                 with `quorate finish-upgrade`. If a member that is down holds that back, transfer \
+                 the leadership to this member",
+                floor = Release::FLOOR
             ),
             Self::CutTail => f.write_str(
                 "a damaged tail was truncated from the log, and there is no leader to catch up \

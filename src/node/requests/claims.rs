@@ -54,6 +54,7 @@ impl Node {
     }
 
     /// Returns whether the claim with this id is still present.
+    #[cfg(test)]
     pub(crate) fn tracks_claim(&self, id: WatchId) -> bool {
         self.claims.by_id.contains_key(&id)
     }

@@ -11,11 +11,7 @@ use crate::invariant::check_total;
 use crate::{
     flow::Source,
     id::Lineage,
-    node::{
-        Node,
-        requests::{pending::refuse_if, submit::sessionless_release},
-    },
-    release::Release,
+    node::{Node, requests::pending::refuse_if},
     request::{Output, Request, RequestError, SubmitError, Ticket},
 };
 
@@ -43,10 +39,10 @@ struct EarlyRequest {
 }
 
 impl Node {
-    /// Returns whether `request` must wait. A sessionless request that depends on the rules, such
-    /// as a transaction, also waits behind earlier requests, so that it does not overtake them.
+    /// Returns whether `request` must wait. A request that depends on the rules also waits behind
+    /// earlier requests, so that it does not overtake them.
     pub(super) fn is_early_request(&self, request: &Request) -> bool {
-        let may_overtake = !self.early.waiting.is_empty() && sessionless_release(request).is_some();
+        let may_overtake = !self.early.waiting.is_empty() && depends_on_rules(request);
         may_overtake || !self.is_decidable(request)
     }
 
@@ -137,14 +133,13 @@ impl Node {
             && !self.is_stopped_or_quarantined()
     }
 
-    /// Returns whether the applied state is good enough to accept or refuse `request`: either the
-    /// state has the rules and limits that the request needs, or it is current.
+    /// Returns whether the applied state is good enough to accept or refuse `request`: the state
+    /// has reached the floor, and either has the limits that the request needs or is current.
     fn is_decidable(&self, request: &Request) -> bool {
-        let release = self.namespace.release();
-        // `sessionless_release` returns the oldest rules that can apply the request.
-        let lacks_rules = release < Release::NEWEST_RULES
-            && sessionless_release(request).is_some_and(|needed| release < needed);
-        if lacks_rules || (self.defers_limit_checks() && self.is_refused_by_state(request)) {
+        if self.is_below_release_floor() && depends_on_rules(request) {
+            return false;
+        }
+        if self.defers_limit_checks() && self.is_refused_by_state(request) {
             // Only a state that has caught up (`lag` is `None`) may refuse the request. A cluster
             // without a lineage is new, and the entry that gives it one also raises its rules.
             return self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
@@ -174,6 +169,28 @@ impl Node {
         let zxid = self.namespace.zxid();
         let result = Err(RequestError::NoLeader);
         self.drain.outputs.push(Output::Reply { ticket, zxid, result });
+    }
+}
+
+/// Returns whether `request` must not enter the log before the rules have reached the floor.
+fn depends_on_rules(request: &Request) -> bool {
+    match request {
+        Request::Txn { .. }
+        | Request::OpenSession { .. }
+        | Request::Attach { .. }
+        | Request::SetLimits(_)
+        | Request::Demote(_) => true,
+        // These need an attachment, which no session gets below the floor.
+        Request::SessionTxn { .. }
+        | Request::CloseSession { .. }
+        | Request::KeepAlive { .. }
+        | Request::KeepLeaseAlive { .. } => false,
+        // These are the same under all rules, and an operator may need them to reach the floor.
+        Request::AddLearner(_)
+        | Request::Promote(_)
+        | Request::Remove(_)
+        | Request::ForceRemove(_)
+        | Request::FinishUpgrade => false,
     }
 }
 

@@ -11,7 +11,6 @@ use crate::{
         replication::leader::{Leadership, count_fitting},
         requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
-    release::Release,
     request::listed,
     wire::{Body, Forward},
 };
@@ -177,10 +176,10 @@ impl Node {
     /// configured for a fast takeover. The request is repeated at each heartbeat until it has been
     /// applied (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
-        // Members of releases before 0.5 could not apply the command.
+        // The rules below the floor may ignore the command.
         let is_due = self.config.fast_takeover.is_some()
             && !self.namespace.allows_short_sessions()
-            && self.namespace.release() >= Release::V0_5
+            && !self.is_below_release_floor()
             && self.clock.tick % u64::from(self.config.heartbeat_ticks) == 0;
         if !is_due {
             return;

@@ -211,7 +211,7 @@ fn from_proto(proto: proto::StatusRecord) -> Option<Status> {
         applicants: decode_ids(&proto.applicants),
         warnings: proto.warnings.clone(),
         mistakes: Vec::new(),
-        certificate_warnings: Vec::new(),
+        own_warnings: Vec::new(),
         elections: proto.elections.into_iter().filter_map(election_from_proto).collect(),
         promotable: BTreeSet::new(),
         added_as_observers: BTreeSet::new(),

@@ -32,8 +32,7 @@ pub(crate) struct KeepAlives {
     /// is the time between the leader's entries with keep-alives.
     commit_timeout: Duration,
     /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. While it does
-    /// not, keep-alives omit the request for such a TTL, because a member of an earlier release
-    /// would not apply that request.
+    /// not, keep-alives omit the request for such a TTL, which would have no effect.
     allows_short_sessions: bool,
 }
 

@@ -14,9 +14,8 @@ use crate::{
     flow::Flow,
     id::{Origin as OriginId, SessionId},
     mutant::Mutant,
-    node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION_SINCE},
+    node::{Misuse, Node, Request, Seq, SubmitError, Ticket},
     op::{LimitName, Op, OpError, Txn},
-    release::Release,
     request::{Output, RequestError},
     time::as_micros,
     wire::COMMAND_NAMES_MAX,
@@ -28,10 +27,8 @@ impl Node {
     /// [`ready`](Self::ready) returns the response, with the same ticket, once this member has
     /// applied the command. Later reads on this member see its effect.
     ///
-    /// A request that needs the rules of a later release waits until this member has caught up with
-    /// a leader. If the cluster does not have those rules, it then fails with
-    /// [`RequestError::NoLeader`], which here only means that it has had no effect. A retry is
-    /// rejected with [`SubmitError::NeedsRelease`].
+    /// A member that has just started may have to learn the cluster's rules first. A request waits
+    /// for that, and fails with [`RequestError::NoLeader`] if it takes the whole request timeout.
     ///
     /// # Errors
     ///
@@ -59,7 +56,7 @@ impl Node {
         }
         // The ticket is used up only if the request is accepted.
         let ticket = self.pending.next_ticket();
-        // A member that has not caught up holds a request that its old rules or limits may refuse.
+        // A member that has not caught up holds a request that its rules or limits cannot decide.
         if self.is_early_request(&request) {
             self.hold_early_request(ticket, request)?;
         } else {
@@ -150,7 +147,6 @@ impl Node {
                 self.submit_change(ticket, MembershipChange::Promote(id));
             }
             Request::Demote(id) => {
-                self.check_release(DEMOTION_SINCE)?;
                 self.check_role_change(id)?;
                 self.submit_change(ticket, MembershipChange::Demote(id));
             }
@@ -166,12 +162,10 @@ impl Node {
     }
 
     /// Adapts and checks a transaction of the session `writer`. If it deletes the reserved subtree
-    /// `/quorate`, it gets guards that fail while members have znodes there. It also loses the
-    /// option `creates_parents` if the rules in force do not know that option.
+    /// `/quorate`, it gets guards that fail while members have znodes there.
     fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
-        let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
+        let txn = txn.sparing_reserved();
         self.check_txn(&txn, writer)?;
-        self.check_release(txn.min_release())?;
         Ok(txn)
     }
 
@@ -196,8 +190,6 @@ impl Node {
         // acknowledge a command that is never applied.
         let is_other_command = match txn {
             Some(txn) => {
-                // Unlike `prepare_txn`, this needs no `under_rules_of`, which only removes the
-                // option `creates_parents`. The comparison ignores that option.
                 let as_logged = txn.clone().sparing_reserved();
                 self.namespace.has_applied_other(session, seq, &as_logged)
             }
@@ -221,7 +213,6 @@ impl Node {
     }
 
     fn submit_limits(&mut self, ticket: Ticket, limits: Limits) -> Result<(), SubmitError> {
-        self.check_release(LIMITS_CHANGE)?;
         let limits = self.config.parameters_with(limits)?;
         let origin = self.origin_id(ticket);
         let command = Command::SetLimits { origin, limits };
@@ -302,7 +293,7 @@ impl Node {
         refuse_above(self.config.limits.pending_bytes_max, command.len())
     }
 
-    /// Checks a transaction of the session `writer`, except for the release that it needs.
+    /// Checks a transaction of the session `writer`.
     pub(super) fn check_txn(
         &self,
         txn: &Txn,
@@ -311,8 +302,8 @@ impl Node {
         self.check_txn_locally(txn, writer)?;
         if let Some(path) = txn.foreign_creation(writer) {
             // The transaction creates a znode among the reports that the reserved subtree has for
-            // another session. Earlier releases allow this. It is refused only if an ACL protects
-            // the reports, because otherwise any client can delete them anyway.
+            // another session. It is refused only if an ACL protects the reports, because otherwise
+            // any client can delete them anyway.
             if self.namespace.protects_session_reports() {
                 return Err(SubmitError::Reserved { path: path.to_owned() });
             }
@@ -347,30 +338,6 @@ impl Node {
         OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
     }
 }
-
-/// Returns the release whose rules a sessionless request needs. Returns `None` for the requests of
-/// sessions, and for those that need no particular release.
-pub(super) fn sessionless_release(request: &Request) -> Option<Release> {
-    match request {
-        Request::Txn { txn, .. } => Some(txn.min_release()),
-        Request::SetLimits(_) => Some(LIMITS_CHANGE),
-        Request::Demote(_) => Some(DEMOTION_SINCE),
-        Request::SessionTxn { .. }
-        | Request::CloseSession { .. }
-        | Request::OpenSession { .. }
-        | Request::Attach { .. }
-        | Request::KeepAlive { .. }
-        | Request::KeepLeaseAlive { .. }
-        | Request::AddLearner(_)
-        | Request::Promote(_)
-        | Request::Remove(_)
-        | Request::ForceRemove(_)
-        | Request::FinishUpgrade => None,
-    }
-}
-
-/// The first release that can change the limits of a cluster.
-const LIMITS_CHANGE: Release = Release::V0_2;
 
 /// Returns whether an operation can add data, and so is refused while the disk is full.
 fn grows(op: &Op) -> bool {

@@ -57,8 +57,7 @@ impl TickSchedule {
 
     /// Records a tick that counts.
     pub(in crate::node) fn count(&mut self, now: Duration, tick_interval: Duration) {
-        // Programs written for earlier releases may always pass the same time, and rely on each
-        // call counting as a tick.
+        // A caller may always pass the same time, and rely on each call counting as a tick.
         if !self.has_moved {
             return;
         }

@@ -1,9 +1,8 @@
-//! Requests that need the rules of a later release, before a member knows the rules in force
+//! Requests that arrive before a member knows the rules in force
 //! (docs/design/releases.md, "Early requests").
 
 use super::*;
 
-/// Returns a write that needs the rules of release 0.3.
 fn put(path: &str) -> Request {
     plain(Op::Put { path: path.parse().expect("valid"), data: "1".into() }.into())
 }
@@ -13,8 +12,7 @@ fn early_requests_on_a_new_cluster_wait_and_keep_their_order() {
     let mut cluster = Cluster::new(3);
     let first = cluster.submit(id(2), put("/a"));
     let second = cluster.submit(id(2), plain(create("/a/b")));
-    // Setting the limits needs the rules of 0.2, and a demotion those of 0.3. There is no member 9,
-    // so the demotion fails once it is examined.
+    // There is no member 9, so the demotion fails once it is examined.
     let limits = cluster.limits.clone();
     let limits = cluster.submit(id(3), Request::SetLimits(limits));
     let demotion = cluster.submit(id(1), Request::Demote(id(9)));
@@ -48,25 +46,6 @@ fn an_early_request_waits_for_the_log_after_a_restart_and_on_a_joining_member() 
     let restarted = cluster.submit(member, put("/restarted"));
     cluster.run(20);
     cluster.reply(member, restarted).expect("the log has the rules");
-}
-
-#[test]
-fn an_early_request_has_no_effect_if_the_cluster_has_older_rules() {
-    let mut cluster = Cluster::new(0);
-    cluster.founders = (1..=3).map(id).collect();
-    // Member 3 runs release 0.2, so the cluster cannot have the rules of 0.3.
-    cluster.on_0_2 = [id(3)].into();
-    (1..=3).for_each(|member| cluster.join(member));
-    let refused = cluster.submit(id(1), put("/a"));
-    let behind = cluster.submit(id(1), plain(create("/b")));
-    cluster.elect();
-    cluster.run(20);
-    // `NoLeader` is the error which tells a client that its request has had no effect.
-    assert_eq!(cluster.reply(id(1), refused), Err(RequestError::NoLeader));
-    cluster.reply(id(1), behind).expect("it needs no later rules");
-    let needs = SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [id(3)].into() };
-    assert_eq!(cluster.node(id(1)).submit(put("/a")), Err(needs));
-    assert!(!cluster.exists(id(1), "/a"));
 }
 
 #[test]

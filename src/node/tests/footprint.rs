@@ -168,7 +168,7 @@ fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
 }
 
 #[test]
-fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_history() {
+fn only_a_new_cluster_without_configured_limits_shortens_its_history() {
     // Returns the cluster's `history_bytes_max`, if member 3 runs the release `oldest`.
     let history = |configure: fn(ConfigBuilder) -> ConfigBuilder, oldest: Release| {
         let mut cluster = Cluster::new(0);
@@ -190,7 +190,7 @@ fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_
     };
     // 4 MiB is the shortened history, and 16 MiB that of `Limits::default`.
     assert_eq!(history(|builder| builder, Release::OWN), 4 * MIB);
-    assert_eq!(history(|builder| builder, Release::V0_3), 16 * MIB);
+    assert_eq!(history(|builder| builder, Release::FLOOR), 4 * MIB);
     assert_eq!(history(|builder| builder.limits(Limits::default()), Release::OWN), 16 * MIB);
 }
 

@@ -326,7 +326,7 @@ fn the_status_warns_of_a_certificate_that_is_due() {
     let ends_at = Duration::from_secs(3_600);
     let expiry = CertificateExpiry { port: "member", ends_at, renew_by: Duration::ZERO };
     cluster.node(id(1)).set_certificates(vec![expiry]);
-    assert_eq!(cluster.node(id(1)).status().certificate_warnings.len(), 1);
+    assert_eq!(cluster.node(id(1)).status().own_warnings.len(), 1);
 }
 
 #[test]

@@ -120,18 +120,6 @@ fn limits_that_cannot_be_are_refused_and_so_are_all_while_a_member_cannot_take_t
     let wrong = Limits { txn_ops_max: 200_000, ..limits(&cluster, 1) };
     let refused = cluster.node(id(1)).submit(Request::SetLimits(wrong)).expect_err("too many");
     assert!(matches!(refused, SubmitError::Limits(ConfigError::OutOfRange { value: 200_000, .. })));
-
-    let mut cluster = Cluster::new(0);
-    cluster.founders = (1..=3).map(id).collect();
-    // Member 3 runs release 0.1, which cannot apply a change of the limits.
-    cluster.earlier = [id(3)].into();
-    (1..=3).for_each(|member| cluster.join(member));
-    cluster.elect();
-    cluster.run(20);
-    let limits = limits(&cluster, 1);
-    let refused = cluster.node(id(1)).submit(Request::SetLimits(limits)).expect_err("not yet");
-    let needed = Release { major: 0, minor: 2 };
-    assert_eq!(refused, SubmitError::NeedsRelease { needed, held_back_by: [id(3)].into() });
 }
 
 fn path(text: &str) -> crate::Path {

@@ -260,14 +260,8 @@ pub(super) struct Cluster {
     pub(super) configure: fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder,
     /// The number of values that were returned to be dropped on another thread.
     pub(super) garbage: usize,
-    /// Members that run release 0.1.
-    pub(super) earlier: BTreeSet<NodeId>,
-    /// Members that run release 0.2.
-    pub(super) on_0_2: BTreeSet<NodeId>,
-    /// Members that run release 0.3.
-    pub(super) on_0_3: BTreeSet<NodeId>,
-    /// Members that run release 0.4.
-    pub(super) on_0_4: BTreeSet<NodeId>,
+    /// The release that each member claims to run, if that is not the release of this build.
+    pub(super) releases: BTreeMap<NodeId, Release>,
 }
 
 pub(super) const TICK: Duration = Duration::from_millis(50);
@@ -298,10 +292,7 @@ impl Cluster {
             backup: None,
             configure: |_, builder| builder,
             garbage: 0,
-            earlier: BTreeSet::new(),
-            on_0_2: BTreeSet::new(),
-            on_0_3: BTreeSet::new(),
-            on_0_4: BTreeSet::new(),
+            releases: BTreeMap::new(),
         };
         for id in founders {
             let store = u8::try_from(id.as_u64()).expect("few");
@@ -366,13 +357,7 @@ impl Cluster {
         };
         let builder = (self.configure)(member, builder.found_at_once(self.found_at_once));
         let config = builder.limits(self.limits.clone()).build().expect("a valid set-up");
-        match self.earlier.contains(&member) {
-            true => Config { release: Release::FIRST, ..config },
-            false if self.on_0_2.contains(&member) => Config { release: Release::V0_2, ..config },
-            false if self.on_0_3.contains(&member) => Config { release: Release::V0_3, ..config },
-            false if self.on_0_4.contains(&member) => Config { release: Release::V0_4, ..config },
-            false => config,
-        }
+        Config { release: self.releases.get(&member).copied().unwrap_or(Release::OWN), ..config }
     }
 
     /// Opens a node on the member's disk.

@@ -343,19 +343,3 @@ fn a_permit_under_another_setting_is_not_inherited() {
     hand_over(&mut cluster, 2);
     assert_eq!(remaining(&mut cluster), Duration::ZERO);
 }
-
-#[test]
-#[cfg(feature = "sim")]
-fn the_rules_of_0_7_allow_only_the_permit_of_the_setting() {
-    // A cluster without a survivor would start with the newest rules. This one starts from the
-    // image of a survivor, which keeps the rules of 0.7 so that an upgrade can be rolled back.
-    let mut cluster = Cluster::new(0);
-    let survivor = Cluster::new(1).node(id(1)).image().chunks().collect();
-    (cluster.founders, cluster.backup) = (vec![id(1)], Some(survivor));
-    cluster.configure = |_, builder| anchored(builder.release(Release::V0_7));
-    cluster.join(1);
-    cluster.elect();
-    assert_eq!(cluster.node(id(1)).status().release, Release::V0_7);
-    assert_eq!(renew(&mut cluster, SLOW).record_wait, Some(seconds(20)));
-    assert_eq!(remaining(&mut cluster), seconds(10));
-}

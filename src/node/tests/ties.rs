@@ -77,17 +77,6 @@ fn an_offer_is_confirmed_once_and_healthy_voters_have_no_tie() {
 }
 
 #[test]
-fn no_offer_is_confirmed_beside_an_earlier_release() {
-    let mut cluster = Cluster::new(2);
-    // Member 2 runs release 0.4, and tie-breaks need the rules of 0.8.
-    cluster.on_0_4.insert(id(2));
-    cluster.restart(id(2));
-    cluster.elect();
-    record(&mut cluster, RecordedOffer::Open(OFFER));
-    assert_eq!([1, 2].map(|voter| claimable(&cluster, id(voter))), [None, None]);
-}
-
-#[test]
 fn a_closed_connection_is_a_tie_at_once_and_silence_after_a_second() {
     // The survivor is the leader, and then the follower.
     for survivor in [0, 1] {

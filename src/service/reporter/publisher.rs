@@ -10,7 +10,7 @@ use super::{draft::Draft, job::AGE_PRECISION};
 use crate::{
     client::{Completion, Error, Session, Written},
     id::SessionId,
-    op::{CreateMode, Op, OpError, Outcome, Stat},
+    op::{Op, OpError, Outcome, Stat},
     request::Consistency,
     service::{
         inner::Inner,
@@ -65,7 +65,7 @@ impl Publisher {
         let plan = if self.stored.is_some() {
             WritePlan::Txn(Op::Set { path, data, version: None }.into())
         } else {
-            WritePlan::create(path, data, CreateMode::Ephemeral)
+            WritePlan::create_ephemeral(path, data)
         };
         let write = service.submit(WriteOrigin::Session(Arc::clone(session.cell())), plan);
         self.in_flight = Some((write, draft));

@@ -1,32 +1,29 @@
-//! Calls that need later rules, on a cluster that has older ones or has not elected a leader yet.
+//! Calls on a cluster that has not elected a leader yet.
 //!
-//! `Op::Put` needs the rules of 0.3. A member does not know the rules before its first leader, so
-//! it must hold such a call until then.
+//! A new cluster gets the rules under which a member serves from its first leader, so the member
+//! must hold a call until then.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{id, path, remote::RemoteClient};
 use crate::{
-    client::Error,
     config::Config,
     driver::{Host, MemoryNetwork, tests::Testbed},
     id::ClusterId,
     op::{CreateMode, Op},
-    release::Release,
-    request::SubmitError,
     service::Service,
     store::MemoryStore,
     task::Clock,
 };
 
-/// Returns a sole founder of `release`, with a remote client. The founder listens for an existing
+/// Returns a sole founder, with a remote client. The founder listens for an existing
 /// cluster for some seconds before it elects itself, and accepts clients meanwhile.
-fn founder(release: Release) -> RemoteClient {
+fn founder() -> RemoteClient {
     let mut testbed =
         Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("new"), id(1), [id(1)]).build().unwrap();
     let now = Arc::clone(&testbed.now);
-    let host = Host::manual(Config { release, ..config }, MemoryStore::new()).unwrap();
+    let host = Host::manual(config, MemoryStore::new()).unwrap();
     let mut draws = 0_u128;
     let entropy = move || {
         draws += 1;
@@ -38,33 +35,20 @@ fn founder(release: Release) -> RemoteClient {
     RemoteClient::of(testbed)
 }
 
-/// Returns the results of a put on such a founder, and of one through a remote client.
-fn early_puts(release: Release) -> [Result<(), Error>; 2] {
-    let mut world = founder(release);
+#[test]
+fn an_early_put_waits_for_the_first_leader() {
+    let mut world = founder();
     let put = Op::Put { path: path("/a"), data: "1".into() };
     let puts = [world.testbed.client(1), world.client.clone()]
         .map(|client| client.txn(put.clone().into()));
     world.run(Duration::from_secs(1));
     assert!(puts.iter().all(|put| !put.is_done()), "there is no leader yet");
-    puts.map(|put| world.wait(put).map(drop))
+    assert_eq!(puts.map(|put| world.wait(put).map(drop)), [Ok(()), Ok(())]);
 }
 
 #[test]
-fn an_early_put_waits_for_the_first_leader() {
-    assert_eq!(early_puts(Release::OWN), [Ok(()), Ok(())]);
-}
-
-#[test]
-fn an_early_put_is_refused_once_the_rules_turn_out_to_be_older() {
-    let needs = SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [id(1)].into() };
-    assert_eq!(early_puts(Release::V0_2), [Err(needs.clone().into()), Err(needs.into())]);
-}
-
-#[test]
-fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
-    // These rules lack the guard `Unwritten`, so `Service::create` takes two steps: it reads the
-    // znode's stat, and then guards a put with it. Later writes must not overtake that put.
-    let mut world = founder(Release::V0_4);
+fn a_value_is_created_on_a_container_in_call_order() {
+    let mut world = founder();
     // The founder has elected itself by now.
     world.run(Duration::from_secs(6));
     for (client, at) in [(world.testbed.client(1), "/local"), (world.client.clone(), "/remote")] {

@@ -123,7 +123,7 @@ fn a_refused_write_is_retried_first_and_alone_after_its_delay() {
 fn no_write_is_sent_behind_one_that_may_need_a_further_step() {
     let queue = Queue::new();
     // If the parent is missing, this write must create it and try again.
-    let create = WritePlan::create(path("/parent/value"), "".into(), CreateMode::Persistent);
+    let create = WritePlan::create_ephemeral(path("/parent/value"), "".into());
     let _create = queue.service.inner.write(WriteOrigin::Service, create);
     let _put = queue.put();
     assert_eq!(queue.send(), [1]);

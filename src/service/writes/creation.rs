@@ -16,10 +16,10 @@ use crate::{
 /// The progress of creating a znode and its parents.
 #[derive(Debug)]
 pub(in crate::service) struct Creation {
-    pub(super) path: Path,
-    pub(super) data: Bytes,
+    path: Path,
+    data: Bytes,
     /// The mode of the znode itself.
-    pub(super) mode: CreateMode,
+    mode: CreateMode,
     parent_mode: CreateMode,
     /// The parents that remain to be created, deepest first. The next step creates the last one, or
     /// the znode itself if there is none.

@@ -81,8 +81,7 @@ struct Deployment {
     recover_after: Option<RecoveryWait>,
     /// The option `outlast_anchor_outage` of new pods.
     anchor_outage: Option<Duration>,
-    /// The release that new pods announce. One of 0.7 also sees and writes only the lines of the
-    /// record that it knows.
+    /// The release that new pods announce.
     release: Release,
     /// Whether a new pod, if it is the last one, waits for a successor before it stops.
     waits_for_successor: bool,
@@ -235,7 +234,6 @@ impl Deployment {
         let pod =
             Pod { environment, application, patience, leaves_since: None, has_run_node: false };
         self.pods.insert(at, pod);
-        self.environments[environment].anchor.set_release(at, self.release);
         at
     }
 
@@ -399,12 +397,6 @@ impl Deployment {
             }
         }
         for at in ended {
-            let machine = &self.cluster.machines[at];
-            let has_left = machine.controller().and_then(|controller| controller.lock().has_left());
-            if machine.config.release == Release::V0_8 && has_left == Some(true) {
-                let id = machine.member;
-                self.anchor().mark_as_release_0_8(id, now);
-            }
             self.kill(at);
         }
     }

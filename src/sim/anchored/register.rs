@@ -10,10 +10,8 @@ use std::{
 };
 
 use crate::{
-    config::ANCHORED_TTL_MAX,
-    id::{Lineage, NodeId},
+    id::Lineage,
     member::anchor::{AnchorCall, AnchorReply, AnchorRequest, Record, State},
-    release::Release,
     sim::{Rng, builder::CLUSTER},
 };
 
@@ -51,8 +49,6 @@ pub(super) struct Register {
     idle_lineage: Option<Lineage>,
     /// The pods that cannot reach the anchor.
     pub(super) unreachable_from: BTreeSet<usize>,
-    /// The pods that stand in for release 0.7, which ignores the later lines of the record.
-    pods_of_0_7: BTreeSet<usize>,
     /// The number of calls so far.
     pub(super) calls: u64,
 }
@@ -87,7 +83,6 @@ impl Register {
             replaceable_at: None,
             idle_lineage: None,
             unreachable_from: BTreeSet::new(),
-            pods_of_0_7: BTreeSet::new(),
             calls: 0,
         }
     }
@@ -130,15 +125,6 @@ impl Register {
         arrived
     }
 
-    /// Sets the release of a new pod.
-    pub(super) fn set_release(&mut self, pod: usize, release: Release) {
-        if release == Release::V0_7 {
-            self.pods_of_0_7.insert(pod);
-        } else {
-            self.pods_of_0_7.remove(&pod);
-        }
-    }
-
     /// Lets all pods use the anchor again.
     pub(super) fn end_outages(&mut self) {
         self.is_down = false;
@@ -148,22 +134,6 @@ impl Register {
         self.write_delay = Duration::ZERO;
         self.unreachable_from.clear();
         self.slowness.clear();
-    }
-
-    /// Writes the mark with which a winner of release 0.8 ends its stop, if `member` has left an
-    /// idle record.
-    pub(super) fn mark_as_release_0_8(&mut self, member: Option<NodeId>, now: Duration) {
-        let Some(idle) = self.record() else { return };
-        if idle.state == State::Running && idle.idle.is_some() && idle.idle_voter == member {
-            let mark = Record {
-                state: State::Rescuing { allows_empty: true },
-                wait: Some(ANCHORED_TTL_MAX),
-                idle: None,
-                renewal: self.rng.next(),
-                ..idle
-            };
-            self.set(Some(mark.to_text(CLUSTER)), now);
-        }
     }
 
     /// Returns the records since the last deletion with their texts, newest first.
@@ -241,22 +211,18 @@ impl Register {
         if self.is_down || self.unreachable_from.contains(&pod) {
             return if self.rng.chance(500_000) { Some(failure) } else { None };
         }
-        let is_old = self.pods_of_0_7.contains(&pod);
-        let as_seen = |text: String| if is_old { without_lines_of_0_8(&text) } else { text };
         let reply = match request {
             AnchorRequest::Read if self.refuses_reads => return Some(failure),
             AnchorRequest::Read if self.rng.chance(self.fault_ppm) => {
                 let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
-                AnchorReply::Read(self.text_at(now.saturating_sub(age)).map(as_seen))
+                AnchorReply::Read(self.text_at(now.saturating_sub(age)))
             }
-            AnchorRequest::Read => AnchorReply::Read(
-                self.text_at(self.stale_since.unwrap_or(Duration::MAX)).map(as_seen),
-            ),
+            AnchorRequest::Read => {
+                AnchorReply::Read(self.text_at(self.stale_since.unwrap_or(Duration::MAX)))
+            }
             AnchorRequest::Replace { .. } if self.refuses_writes => return Some(failure),
-            AnchorRequest::Replace { old, new }
-                if old.clone().map(as_seen) == self.text().map(as_seen) =>
-            {
-                self.set(Some(as_seen(new)), now);
+            AnchorRequest::Replace { old, new } if old == self.text() => {
+                self.set(Some(new), now);
                 // A library that retries by itself finds its own write, and reports a conflict.
                 AnchorReply::Replaced(!self.rng.chance(self.fault_ppm))
             }

@@ -162,7 +162,7 @@ impl Swarm {
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
         let journal = Rc::new(RefCell::new(Journal::new(pace, marks, bounds)));
-        let services = Workload::new(service_options(plan, pace, machines, is_remote, bounds));
+        let services = Workload::new(service_options(plan, pace, is_remote, bounds));
         let progress = Rc::new(RefCell::new(Progress::new(bounds)));
         if !self.checks_progress {
             progress.borrow_mut().stop();
@@ -306,7 +306,7 @@ impl Swarm {
             .faults(self.faults.clone())
             .grace(grace)
             .config(move |config| {
-                let config = limits::small(config, &world).release(options.release());
+                let config = limits::small(config, &world);
                 let config =
                     options.fast_takeover.into_iter().fold(config, ConfigBuilder::fast_takeover);
                 limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
@@ -371,7 +371,6 @@ impl<S: Application, P: Application> Application for Workloads<S, P> {
 fn service_options(
     plan: &Plan,
     pace: Duration,
-    machines: MachineKind,
     is_remote: bool,
     bounds: Bounds,
 ) -> services::Options {
@@ -387,10 +386,6 @@ fn service_options(
         // Faults can end leaderships and sessions, so calls may fail with transient errors.
         is_reliable: false,
         is_remote,
-        // The old rules are those of release 0.2. The other kinds of machine need later rules to
-        // rejoin after the loss of a disk.
-        has_old_rules: machines == MachineKind::Host
-            && Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
         oversized_bytes: limits::PAYLOAD_BYTES_MAX + 1,
         recipes: services::Recipes::random(&mut Rng::stream(plan.seed(), RECIPES)),
     }
@@ -412,7 +407,6 @@ const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
 const FAST_TAKEOVER: u64 = 0x5d << 32;
-const OLD_RULES: u64 = 8 << 32;
 const CONFINED: u64 = 0x56 << 32;
 const RECIPES: u64 = 0x52 << 32;
 const SMALL_MESSAGES: u64 = 0x51 << 32;

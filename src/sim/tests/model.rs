@@ -28,12 +28,6 @@ fn service_matches_the_model_on_remote_clients() {
 
 #[test]
 #[ignore = "slow"]
-fn service_matches_the_model_under_the_old_rules() {
-    check_seeds(Options { has_old_rules: true, ..OPTIONS }, |cluster, _| cluster.run_for(DURATION));
-}
-
-#[test]
-#[ignore = "slow"]
 fn service_matches_the_model_on_a_joining_member() {
     check_seeds(OPTIONS, |cluster, rng| {
         cluster.run_for(DURATION / 2)?;
@@ -78,7 +72,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
             .plan(plan)
             .outside(options.is_remote)
             .break_connections()
-            .config(move |config| configure(config).release(options.release()))
+            .config(configure)
             .application(move |node| applications.application(node))
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|it| (it.check, it.message))
@@ -133,7 +127,6 @@ const OPTIONS: Options = Options {
     fast_takeover: None,
     is_reliable: true,
     is_remote: false,
-    has_old_rules: false,
     oversized_bytes: 2 << 20,
     recipes: Recipes::ALL,
 };

@@ -14,7 +14,6 @@ use crate::{
     node::{ReadOutcome, RequestError},
     op::{OpError, Outcome},
     path::Path,
-    release::Release,
     zookeeper::{
         acl::{code_of, code_of_op, stat_of, user_of},
         code::{ErrorCode, OpCode, WatcherType},
@@ -156,13 +155,6 @@ impl Connection {
         op: OpCode,
         result: Result<Outcome, Error>,
     ) {
-        match &result {
-            Ok(Outcome::Created { path, .. }) => self.seen_paths.forget(path.as_str()),
-            Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
-                self.seen_paths.record_conflict(path.as_str(), self.now);
-            }
-            _ => {}
-        }
         let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => {
@@ -259,7 +251,6 @@ impl Connection {
         };
         match (awaited, outcome) {
             (Awaited::Exists(path, watch), ReadOutcome::Exists(stat)) => {
-                self.seen_paths.record_stat(path.as_str(), stat.as_ref());
                 // The watch is set even if the znode is missing, and then reports its creation.
                 let watch_result =
                     if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
@@ -337,21 +328,8 @@ impl Connection {
             return self.outbox.reply(reply_ids, ErrorCode::Ok, |_| {});
         }
         let mut body = Vec::new();
-        let mut result =
+        let result =
             view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body);
-        if let Request::GetChildren(asked) | Request::GetChildren2(asked) = &request {
-            // The `PathChildrenCache` of the client library Curator stops for good if a path that
-            // it has just checked is missing. A path that a release may have removed therefore
-            // counts as empty.
-            let may_be_released = tree.release == Release::V0_8
-                && result == Err(ErrorCode::NoNode)
-                && self.seen_paths.was_transient(asked.path);
-            if may_be_released && asked.watch {
-                // The failed read has already written a part of its response.
-                body.clear();
-                result = view::watch_no_children(&request, asked.path, &mut watch, &mut body);
-            }
-        }
         match result {
             Ok(()) => self.outbox.reply(reply_ids, ErrorCode::Ok, |out| out.append(&mut body)),
             Err(code) => self.refuse(reply_ids, Some(code)),

@@ -10,7 +10,6 @@ use super::Connection;
 use crate::{
     client::GatewayRequest,
     node::Consistency,
-    op::{Op, Step, TxnBody},
     zookeeper::{
         code::{ErrorCode, OpCode},
         jute::JuteError,
@@ -107,18 +106,7 @@ impl Connection {
         request: &Request<'_>,
         packet: &Bytes,
     ) -> Result<Awaited, ErrorCode> {
-        let mut txn = txn_of(request, (packet, &self.identities))?;
-        if let TxnBody::One(Step { op: Op::Delete { path, .. }, .. }) = txn.body() {
-            // A later create must not restore a parent that the client itself has deleted.
-            self.seen_paths.forget(path.as_str());
-        }
-        if let TxnBody::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
-            // If a `Service` has created the parent for a lock, the release of that lock may have
-            // removed the parent since the client saw it (see `seen_paths`). The create must then
-            // restore the missing parents.
-            let restores_parent = self.seen_paths.restores(path.parent_str(), self.now);
-            txn = txn.with_parents(restores_parent);
-        }
+        let txn = txn_of(request, (packet, &self.identities))?;
         self.member_requests.push(GatewayRequest::Txn(txn));
         Ok(Awaited::Write(request.op()))
     }

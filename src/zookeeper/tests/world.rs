@@ -13,7 +13,6 @@ use crate::{
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{Boot, NodeId, Secret, StoreId},
     node::Restored,
-    release::Release,
     zookeeper::{
         backlog::{Connections, NotificationBacklog},
         record::*,
@@ -65,15 +64,10 @@ impl World {
 
     /// Returns a cluster with this number of voters, which has elected a leader.
     pub(super) fn of(members: u64, limits: Limits) -> Self {
-        Self::of_release(members, limits, Release::OWN)
-    }
-
-    /// Like [`of`](Self::of), with members that run `release`.
-    pub(super) fn of_release(members: u64, limits: Limits, release: Release) -> Self {
         let board = MemoryNetwork::new();
         let ids: Vec<NodeId> = (1..=members).filter_map(NodeId::new).collect();
         let mut hosts = ids.iter().map(|&id| {
-            let config = Config::founding(ClusterId::named("zk"), id, ids.clone()).release(release);
+            let config = Config::founding(ClusterId::named("zk"), id, ids.clone());
             // `found_at_once` skips the seconds in which founders listen for an existing cluster.
             let config = config.limits(limits.clone()).found_at_once(true).build().expect("valid");
             let inbox = Inbox::new();

@@ -116,10 +116,7 @@ impl Protocol {
         if self.register.replace(record) {
             self.contested_zxid = vacant_zxid;
             self.is_recovering = is_recovery;
-            // With automatic recovery (`own_wait`), even an unchanged intent is saved again. Its
-            // file must have a form that release 0.6 cannot read, because that release would found
-            // a cluster that ignores the record's wait.
-            if self.intent != Some(lineage) || self.own_wait.is_some() {
+            if self.intent != Some(lineage) {
                 self.intent = Some(lineage);
                 decision.step = Some(Step::SaveIntent(lineage));
             }

@@ -24,7 +24,6 @@ use crate::{
     },
     mutant::Mutant,
     node::Status,
-    release::Release,
 };
 
 /// The progress of the local node's suspension. The states are listed in their usual order.
@@ -130,10 +129,8 @@ impl Protocol {
 
     /// Begins the suspension if this member is the last voter, and waits for a successor.
     pub(super) fn begin_idling(&mut self, member: &MemberFacts<'_>) {
-        // The node resumes only after a write to the anchor, so the anchor must work. The upgrade
-        // to 0.8 must be finished too: after a downgrade, an earlier release would resume on this
-        // store without removing the line.
-        let may_idle = !self.is_anchor_failing() && member.status.release >= Release::V0_8;
+        // The node resumes only after a write to the anchor, so the anchor must work.
+        let may_idle = !self.is_anchor_failing();
         // `departure` is set once the instance has begun to stop.
         let waits = self.departure.is_some()
             && member.is_last_voter

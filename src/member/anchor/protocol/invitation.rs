@@ -12,8 +12,6 @@ use crate::{
         register::CALL_TIMEOUT,
     },
     mutant::Mutant,
-    node::Status,
-    release::Release,
 };
 
 /// The side of an instance that does not renew the record.
@@ -68,9 +66,8 @@ impl Protocol {
         let is_welcome = match &record.invitation {
             Some(invitation) => invitation.nonces.contains(&self.nonce),
             // Without an invitation, a process with fast calls writes at once. One with slow calls
-            // waits for an invitation, unless the cluster may never issue one: invitations need
-            // release 0.8, and only a record with an `offer` (for a tie-break), which that release
-            // has added too, shows that the cluster runs it.
+            // waits for an invitation, unless the cluster may never issue one. A leader of 0.9
+            // issues none while it has older rules, under which it makes no `offer` either.
             None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
         };
         // A leader that has lost the anchor invites no process, but its followers can still admit
@@ -108,17 +105,7 @@ impl Protocol {
 /// The side of a member that renews the record.
 impl Protocol {
     /// Returns the invitation for the next renewal, or `None` if any process may apply.
-    pub(super) fn invitation_for_renewal(
-        &self,
-        status: &Status,
-        facts: &Facts<'_>,
-    ) -> Option<Invitation> {
-        // With automatic recovery (`status.recovery`), the leader's permit must outlast the pause
-        // of the renewals. A permit can be lengthened for that only after the upgrade to release
-        // 0.8.
-        if status.recovery.is_some() && status.release < Release::V0_8 {
-            return None;
-        }
+    pub(super) fn invitation_for_renewal(&self, facts: &Facts<'_>) -> Option<Invitation> {
         let (nonces, call_time) = self.processes_to_invite(facts);
         if nonces.is_empty() {
             // An invitation without names makes new processes ask first. At a fast anchor they need
@@ -154,8 +141,8 @@ impl Protocol {
     }
 
     /// Returns whether a process waits for an invitation that the record does not have.
-    pub(super) fn must_invite(&self, status: &Status, facts: &Facts<'_>) -> bool {
-        let Some(due) = self.invitation_for_renewal(status, facts) else { return false };
+    pub(super) fn must_invite(&self, facts: &Facts<'_>) -> bool {
+        let Some(due) = self.invitation_for_renewal(facts) else { return false };
         let recorded = self.register.record().and_then(|record| record.invitation.as_ref());
         let invited = recorded.map_or(&[][..], |invitation| &invitation.nonces);
         due.nonces.iter().any(|nonce| !invited.contains(nonce))

@@ -20,7 +20,6 @@ use crate::{
     },
     mutant::Mutant,
     node::{PermitNeeds, PermitRequest, Status},
-    release::Release,
 };
 
 /// The progress of the renewals.
@@ -290,7 +289,7 @@ impl Protocol {
         if status.members.len() > 1 || !facts.peers.is_empty() {
             permit_time += call_time * SUCCESSION_CALLS + HANDOVER_TIME;
         }
-        if let Some(invitation) = self.invitation_for_renewal(status, facts) {
+        if let Some(invitation) = self.invitation_for_renewal(facts) {
             permit_time += invitation.pause;
         }
         // A process that has just restarted may be in a crash loop. If each of its brief returns
@@ -315,7 +314,7 @@ impl Protocol {
     /// Returns whether the node leads a cluster that has automatic recovery, or in which it is
     /// going to turn that on.
     fn needs_permits(&self, status: &Status) -> bool {
-        let turns_on = self.own_wait.is_some() && status.release >= Release::V0_7;
+        let turns_on = self.own_wait.is_some();
         // A leader that cannot commit renews nothing, so that its cluster can be replaced.
         status.working_leader() == Some(status.id) && (status.recovery.is_some() || turns_on)
     }

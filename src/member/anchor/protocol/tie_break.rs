@@ -21,7 +21,6 @@ use crate::{
     },
     mutant::Mutant,
     node::{Recorded, RecordedOffer, Status},
-    release::Release,
 };
 
 /// The progress of this process's claims.
@@ -52,8 +51,7 @@ impl Protocol {
 
     /// Returns whether this leader could survive the loss of its partner, if it had only one.
     pub(in crate::member) fn can_break_ties(&self, status: &Status) -> bool {
-        status.release >= Release::V0_8
-            && matches!(self.recorded(status.lineage).offer, RecordedOffer::Open(_))
+        matches!(self.recorded(status.lineage).offer, RecordedOffer::Open(_))
             && !self.is_anchor_failing()
     }
 
@@ -210,9 +208,7 @@ impl Protocol {
         let lacks_offer = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage) && record.offer.is_none_or(is_spent)
         });
-        // The upgrade to 0.8 must be finished, because a member of an earlier release drops the
-        // offer with each of its writes.
-        leads && lacks_offer && status.release >= Release::V0_8
+        leads && lacks_offer
     }
 
     /// Notes the beginning or the end of a tie, and forgets a win once another member has the tree

@@ -2,10 +2,7 @@
 //!
 //! Most tests drive a `Register` directly, at explicit times in seconds.
 
-use super::{
-    super::{record::Invitation, register::Register},
-    *,
-};
+use super::{super::register::Register, *};
 
 /// An interval between reads that no test reaches. With `Duration::ZERO`, a read is always due.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -144,31 +141,21 @@ fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
     assert!(!register.replace(record()));
 }
 
-/// A record with an invitation belongs to a cluster that pauses its renewals for the write of a new
-/// instance. Without one, the retries must spread over a read and a write of the cluster, or they
-/// could lose against every renewal.
 #[test]
-fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
-    let invitation = Invitation { pause: at(9), nonces: Vec::new() };
-    let invited = Record { invitation: Some(invitation), ..record() };
-    let [amend, replace] = [Register::amend, Register::replace];
-    // The delay before the next read is usually 100 to 800 ms. The read below takes 3 s, so two
-    // calls are 6 s.
-    for (write, record, longest_ms) in
-        [(amend, record(), 6_000), (amend, invited, 800), (replace, record(), 800)]
-    {
+fn the_delay_after_a_lost_race_does_not_grow_with_the_time_of_a_call() {
+    for write in [Register::amend, Register::replace] {
         let mut longest = Duration::ZERO;
         // The delay is random, and 50 seeds are enough to draw the longest.
         for seed in 0..50 {
             let mut register = Register::new("a".to_owned(), seed);
             let read = register.next_call(INTERVAL, at(0)).unwrap();
             register.receive(read.number, found(), at(3));
-            assert!(write(&mut register, record.clone()));
+            assert!(write(&mut register, record()));
             answer(&mut register, AnchorReply::Replaced(false), at(3));
             assert_eq!(register.next_call(INTERVAL, at(3)), None);
             longest = longest.max(register.next_turn_at() - at(3));
         }
-        assert_eq!(longest.as_millis(), longest_ms);
+        assert_eq!(longest.as_millis(), 800);
     }
 }
 

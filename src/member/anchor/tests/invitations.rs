@@ -7,7 +7,7 @@ use super::{
     super::record::{Invitation, Offer},
     *,
 };
-use crate::{consensus::OfferId, release::Release};
+use crate::consensus::OfferId;
 
 /// Returns an invitation with a pause of `seconds`.
 fn invitation(seconds: u64, nonces: &[u64]) -> Option<Invitation> {
@@ -108,23 +108,18 @@ fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
 }
 
 #[test]
-fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
+fn a_leader_under_a_setting_reserves_the_pause() {
     // Seven calls of 3 s, 1 s for turns and 3 s for a handover are 25 s. The pause adds 11 s. Three
-    // of the calls are for the leader's renewals, and four for that of the next leader. A permit
-    // can include the pause only under the rules of 0.8.
-    for (release, permit_seconds) in [(Release::V0_7, 25), (Release::V0_8, 36)] {
-        let mut leader = Instance::under_setting(1);
-        leader.member().status.release = release;
-        leader.hear_request(3);
-        let Some(Step::RequestPermit(needs)) = leader.run(1) else { panic!("it does not renew") };
-        assert_eq!(needs.permit_time, Duration::from_secs(permit_seconds));
-    }
+    // of the calls are for the leader's renewals, and four for that of the next leader.
+    let mut leader = Instance::under_setting(1);
+    leader.hear_request(3);
+    let Some(Step::RequestPermit(needs)) = leader.run(1) else { panic!("it does not renew") };
+    assert_eq!(needs.permit_time, Duration::from_secs(36));
 }
 
 #[test]
 fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
     let mut leader = Instance::under_setting(1);
-    leader.member().status.release = Release::V0_8;
     leader.run(1);
     // The node's request is for a permit of 10 s. With the process that asks next, 36 s are needed,
     // as in the previous test, so the leader must ask again instead of writing.

@@ -207,7 +207,9 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
         voter.member().is_last_voter = true;
         voter.member().successor = successor;
         voter.protocol.leave(patience, voter.now);
-        assert_eq!(voter.run(wait - 1), None);
+        assert_eq!(voter.run(1), Some(Step::Suspend));
+        voter.protocol.set_suspended(Duration::ZERO);
+        assert_eq!(voter.run(wait - 2), None);
         assert!(!voter.protocol.is_closing());
         assert_eq!(voter.run(1), Some(Step::Retire));
         assert!(voter.protocol.is_closing());

@@ -5,7 +5,6 @@ use super::*;
 use crate::{
     config::{RecoveryWait, StoredPosition},
     member::directory::Location,
-    release::Release,
     service::Survey,
 };
 
@@ -23,7 +22,6 @@ impl Instance {
     fn leaving_alone() -> Self {
         let mut voter = Self::voter_with_leader(Some(1));
         voter.member().is_last_voter = true;
-        voter.member().status.release = Release::V0_8;
         voter.set_survey(7, 1);
         voter.run(1);
         voter.protocol.leave(Patience::DEFAULT, voter.now);
@@ -165,10 +163,9 @@ fn a_member_without_a_leader_adds_its_address_only_if_the_renewals_have_ended() 
 #[test]
 fn only_the_last_voter_with_an_anchor_and_without_a_successor_idles() {
     // The last change lets a read fail before the member becomes the last voter.
-    let changes: [fn(&mut Instance); 4] = [
+    let changes: [fn(&mut Instance); 3] = [
         |voter| voter.member().is_last_voter = false,
         |voter| voter.member().successor = Successor::CaughtUp,
-        |voter| voter.member().status.release = Release::V0_7,
         |voter| {
             voter.fails_reads = true;
             voter.member().is_last_voter = false;
@@ -414,7 +411,9 @@ fn the_wait_for_a_successor_begins_when_the_cluster_has_a_leader() {
     voter.member().status.leader = NodeId::new(1);
     voter.member().is_last_voter = true;
     // A successor that has not joined gets 30 s, three quarters of the ordinary patience.
-    assert_eq!(voter.run(29), None);
+    assert_eq!(voter.run(1), Some(Step::Suspend));
+    voter.protocol.set_suspended(Duration::ZERO);
+    assert_eq!(voter.run(28), None);
     assert!(voter.protocol.is_awaited(voter.now));
     assert_eq!(voter.run(2), Some(Step::Retire));
 }
@@ -449,7 +448,6 @@ fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_ca
 fn without_the_wait_the_last_voter_closes_once_its_node_has_applied_its_log() {
     let mut voter = Instance::voter_with_leader(Some(1)).recovering(false);
     voter.member().is_last_voter = true;
-    voter.member().status.release = Release::V0_8;
     voter.member().successor = Successor::Waiting;
     voter.protocol.leave(Patience::DEFAULT, voter.now);
     voter.run(2);
@@ -466,7 +464,6 @@ fn the_last_voter_closes_within_its_patience_beside_a_successor_that_never_catch
     for (waits_for_successor, closes_after) in [(false, 30), (true, 225)] {
         let mut voter = Instance::voter_with_leader(Some(1)).recovering(waits_for_successor);
         voter.member().is_last_voter = true;
-        voter.member().status.release = Release::V0_7;
         voter.member().successor = Successor::Joined;
         voter.protocol.leave(Patience::DEFAULT, voter.now);
         voter.run(closes_after - 1);

@@ -5,7 +5,6 @@ use crate::{
     consensus::{Commit, OfferId},
     member::anchor::record::Offer,
     node::RecordedOffer,
-    release::Release,
 };
 
 const ID: OfferId = OfferId::new(7).unwrap();
@@ -18,10 +17,9 @@ const LOST: Offer = Offer { id: ID, winner: Some(5) };
 const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
 
 impl Instance {
-    /// Returns voter 1 under the rules of release 0.8, whose record has `offer` and is up to date.
+    /// Returns voter 1, whose record has `offer` and is up to date.
     fn with_offer(leader: Option<u64>, offer: Option<Offer>) -> Self {
         let mut voter = Self::voter_with_leader(leader);
-        voter.member().status.release = Release::V0_8;
         voter.record().offer = offer;
         voter.record().members = voter.member().addresses.clone();
         voter
@@ -40,13 +38,11 @@ impl Instance {
 fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_offer() {
     let unchanged: fn(&mut Status) = |_| {};
     for offer in [None, Some(OPEN), Some(LOST)] {
-        // Only the first case may offer. In the others, the voter follows, cannot commit, or is
-        // under older rules.
+        // Only the first case may offer. In the others, the voter follows or cannot commit.
         for (change, may_offer) in [
             (unchanged, true),
             (|status| status.leader = NodeId::new(2), false),
             (|status| status.is_commit_overdue = true, false),
-            (|status| status.release = Release::V0_7, false),
         ] {
             let mut voter = Instance::with_offer(Some(1), offer);
             change(&mut voter.member().status);
@@ -205,9 +201,6 @@ fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
         voter.run(1);
         assert_eq!(voter.protocol.recorded(OLD).offer, expected);
         assert_eq!(voter.protocol.can_break_ties(&status), offer == Some(OPEN));
-        assert!(
-            !voter.protocol.can_break_ties(&Status { release: Release::V0_7, ..status.clone() })
-        );
         voter.fails_reads = true;
         // The next read is due within 5 s.
         voter.run(6);

@@ -117,16 +117,6 @@ fn a_bare_port_is_completed_with_the_source_address_if_the_connection_has_one() 
 }
 
 #[test]
-fn a_member_of_the_first_release_is_located_by_its_refusal_of_a_probe() {
-    let mut controller = controller();
-    // A member of release 0.1 refuses probes, but its refusal names its id.
-    let result = Err(ProbeError { member: Some(id(2)), ..ProbeError::silent("refused") });
-    let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
-    controller.probe_finished("b:1", outcome, at(0));
-    assert_eq!(address_of(&controller, 2), Some("b:1"));
-}
-
-#[test]
 fn a_response_from_where_the_name_no_longer_leads_is_ignored_and_the_probe_repeated() {
     let mut controller = controller();
     // This turn sends the probe. The response then comes from `socket`, which is not among the

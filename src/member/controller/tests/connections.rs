@@ -205,7 +205,7 @@ fn an_idle_controller_wakes_for_its_next_probe_and_for_any_relevant_change_of_th
     let changes: [fn(&mut Status); 7] = [
         |status| status.term += 1,
         |status| status.leader = None,
-        |status| status.release = Release::V0_3,
+        |status| status.release = Release::FLOOR,
         |status| status.waiting = Some(Waiting::CatchUp),
         |status| status.peers = [(id(2), Peer::new("b:1".to_owned(), false))].into(),
         |status| status.members.clear(),

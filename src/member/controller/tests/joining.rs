@@ -99,25 +99,6 @@ fn a_former_member_joins_a_caller_of_its_own_cluster_or_of_the_successor() {
 }
 
 #[test]
-fn a_caller_is_trusted_if_a_configured_member_without_a_lineage_lists_it() {
-    // Each case has the stage and the lineage of the peer at the founder address, and the member
-    // that this peer lists. The caller is member 9, whose address is learned only if it is trusted.
-    for (stage, lineage, listed, is_trusted) in [
-        (InstanceStage::Member, None, 9, true),
-        (InstanceStage::Member, None, 8, false),
-        (InstanceStage::Joining, None, 9, false),
-        (InstanceStage::Member, Some(OWN), 9, false),
-    ] {
-        let mut controller = empty(settings());
-        let known =
-            Introduction { stage, lineage, peers: vec![entry(listed, "")], ..member(2, OWN) };
-        hear(&mut controller, "b:1", &known, at(0));
-        call(&mut controller, &member(9, OTHER), at(0));
-        assert_eq!(address_of(&controller, 9).is_some(), is_trusted, "{known:?}");
-    }
-}
-
-#[test]
 fn a_joining_node_follows_the_members_of_its_cluster_and_passes_their_addresses_on() {
     let mut controller = empty(settings());
     controller.directory().set(id(2), Location::at("old:1"));

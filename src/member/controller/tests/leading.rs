@@ -1,7 +1,7 @@
 //! The membership changes that a leader requests, and a learner's expectation of them.
 
 use super::*;
-use crate::{driver::probes::stopping::Remainder, release::Release};
+use crate::driver::probes::stopping::Remainder;
 
 /// Returns the introduction of a newcomer that asks to join `lineage` as member 9.
 fn applicant(lineage: Lineage) -> Introduction {
@@ -80,8 +80,6 @@ fn a_surplus_voter_is_demoted_only_if_no_voter_lists_other_founders() {
         [(&[][..], Some(ClusterChange::Demote(id(4)))), (&["x:1".to_owned()], None)]
     {
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1", "x:1"], 4).leading();
-        // This is the first release whose rules allow a demotion.
-        cluster.status.release = Release::V0_3;
         // A voter that lists no founders has only seeds. Leaders with different lists would undo
         // each other's demotions.
         cluster.peer("x:1").founders = founders.iter().cloned().collect();

@@ -374,8 +374,8 @@ fn a_newcomer_does_not_apply_to_a_second_cluster_under_the_same_id() {
     assert_eq!(newcomer.introduction().id, None);
 }
 
-/// The newcomer joins a cluster of release 0.2, which names no lineage. Both clusters would add an
-/// applicant without one.
+/// The newcomer joins a cluster whose member is starting, and names no lineage yet. Both clusters
+/// would add an applicant without one.
 #[test]
 fn a_newcomer_that_names_no_lineage_withdraws_when_it_finds_a_second_cluster() {
     let mut newcomer = Controller::new(settings());
@@ -488,13 +488,12 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
 fn an_empty_founder_joins_a_caller_only_if_that_calls_it_as_the_founder_that_it_is() {
     let founders = settings().founders;
     // `vacancy` is the founder address at which the caller has looked for this instance, which is
-    // at `a:1`. Releases before 0.6 send none, and then the lists of founders must agree.
+    // at `a:1`.
     for (vacancy, founders, joins) in [
         (Some(""), founders.clone(), false),
         (Some("b:1"), founders.clone(), false),
         (Some("a:1"), founders.clone(), true),
-        (None, ["x:1".to_owned()].into(), false),
-        (None, founders, true),
+        (None, founders, false),
     ] {
         let mut founder = Controller::new(settings());
         founder.store_absent(false, at(0));

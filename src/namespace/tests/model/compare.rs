@@ -322,7 +322,11 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
     }
     owners.sort();
     due.sort();
-    let indexed = state.tree.deadlines.ended(Release::NEWEST_RULES, |_| true, usize::MAX);
+    let indexed = state.tree.deadlines.ended(
+        crate::namespace::rules::Rules::of(Release::NEWEST_RULES),
+        |_| true,
+        usize::MAX,
+    );
     assert!(indexed.into_iter().map(|(end_us, path)| (end_us, path.to_string())).eq(due));
     assert_eq!(owned, owners);
     assert_eq!((state.tree.len(), state.tree.weight.bytes), (count, bytes));

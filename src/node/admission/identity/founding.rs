@@ -12,7 +12,6 @@ use crate::{
     collections::{CollectOrdered, SmallMap},
     id::{Incarnation, NodeId, StoreId},
     node::reporting::waiting::Waiting,
-    release::Release,
     wire::{Hello, Refusal},
 };
 
@@ -78,9 +77,7 @@ impl StoreIdentity {
 
         if have_same_stores(founders, &self.pins, &peer_pins) {
             self.agreeing.insert(from);
-            // Release 0.1 sends no confirmation. It needs none, because it never replaces a pinned
-            // store.
-            if hello.agrees || hello.release == Release::FIRST {
+            if hello.agrees {
                 self.confirmed.insert(from);
             } else {
                 self.withdraw_confirmation(from);

@@ -16,9 +16,6 @@ fn founding_server() -> Fixture {
 fn an_empty_server_ignores_a_caller_with_data_that_does_not_know_it() {
     let call = |hello| vec![greeting(8, 8, 1, hello)];
     let pins_this_store = Hello { pins: vec![pin(1, boot(1, 1))], ..member_hello(9) };
-    // Release 0.3 is the first that answers probes. A caller of an earlier release could never be
-    // reached, so its call alone would have to be trusted.
-    let oldest_that_answers = Hello { release: Release::V0_3, ..member_hello(9) };
     // Empty founders also send each other this refusal, so it is no sign of a cluster.
     let not_listed = frame(8, boot(8, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
     let empty_answer = || probing(2, empty_probe());
@@ -27,7 +24,6 @@ fn an_empty_server_ignores_a_caller_with_data_that_does_not_know_it() {
         empty_server,
         vec![
             ("it records another store", call(member_hello(9)), UNREACHED, asks_all),
-            ("it runs release 0.3", call(oldest_that_answers), UNREACHED, asks_all),
             ("it records this store", call(member_hello(1)), ACCEPTED, ""),
             ("it has pinned this store", call(pins_this_store), ACCEPTED, ""),
             ("it is an empty founder", call(founder_hello()), ACCEPTED, ""),

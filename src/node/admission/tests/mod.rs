@@ -18,6 +18,7 @@ mod callers;
 #[cfg(feature = "tcp")]
 mod findings;
 mod local_record;
+mod outdated;
 mod pins;
 mod replacements;
 mod strangers;

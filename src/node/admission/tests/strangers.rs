@@ -129,17 +129,8 @@ fn a_member_that_has_just_lost_its_leader_asks_its_peers_about_a_stranger() {
 }
 
 #[test]
-fn a_member_without_a_leader_follows_a_stranger_that_cannot_name_its_cluster() {
+fn a_member_without_a_leader_follows_a_stranger_that_was_empty_at_its_probe() {
     let claim = || greeting(8, 8, 1, member_hello(1));
-    check(
-        || {
-            let mut fixture = leaderless();
-            // Members answer probes only from release 0.3 on.
-            fixture.node.rules = Release::V0_2;
-            fixture
-        },
-        vec![("its release may not answer probes", vec![claim()], ACCEPTED, "")],
-    );
     check(
         leaderless,
         vec![("it was empty at its probe", vec![probing(8, empty_probe()), claim()], ACCEPTED, "")],

@@ -57,11 +57,10 @@ fn a_member_checks_the_store_of_each_sender() {
 }
 
 /// A copy of a store also looks like a new boot. A new boot must therefore answer a greeting, which
-/// goes to the member's known address. A release before 0.6 cannot name the boot that it answers.
+/// goes to the member's known address.
 #[test]
 fn a_member_checks_the_boot_of_each_sender() {
     let unsolicited = Hello { answers: None, ..answer_after(boot(2, 2)) };
-    let of_old_release = Hello { release: Release::V0_5, ..unsolicited.clone() };
     // A twin has the counter of the pinned boot, but another nonce.
     let mut twin = plain(2, 2, 2);
     twin.incarnation.boot.nonce += 100;
@@ -73,7 +72,6 @@ fn a_member_checks_the_boot_of_each_sender() {
             ("a new boot", vec![plain(2, 2, 3)], UNANSWERED, "greet 2"),
             ("a second request in a tick", vec![plain(2, 2, 3), plain(2, 2, 3)], UNANSWERED, ""),
             ("a copy that greets", vec![greeting(2, 2, 3, unsolicited)], UNANSWERED, "greet 2"),
-            ("an old release that greets", vec![greeting(2, 2, 3, of_old_release)], RESTARTED, ""),
             ("an answer", vec![greeting(2, 2, 3, answer_after(boot(2, 2)))], RESTARTED, ""),
             (
                 "an answer that lacks the pinned boot",
@@ -90,24 +88,18 @@ fn only_a_response_to_this_boot_admits_a_new_boot() {
     let answer = answer_after(boot(2, 2));
     let this_boot = answer.answers;
     let other_boot = this_boot.map(|nonce| nonce + 1);
-    // Each row has the sender's release, whether it asks for a reply, the boot nonce that it
-    // answers, and whether it is admitted. A real release before 0.6 sends no nonce, but a
-    // simulated one does.
+    // Each row has whether the sender asks for a reply, the boot nonce that it answers, and whether
+    // it is admitted.
     let cases = [
-        ("a response", Release::OWN, false, this_boot, true),
-        ("a response that asks back", Release::OWN, true, this_boot, true),
-        ("a response to another boot", Release::OWN, false, other_boot, false),
-        ("a request for another boot", Release::OWN, true, other_boot, false),
-        ("an announcement", Release::OWN, false, None, false),
-        ("a request", Release::OWN, true, None, false),
-        ("an old response", Release::V0_5, false, None, true),
-        ("an old request", Release::V0_5, true, None, false),
-        ("a simulated old response", Release::V0_5, false, this_boot, true),
-        ("a simulated old response that asks back", Release::V0_5, true, this_boot, true),
-        ("a simulated old request for another boot", Release::V0_5, true, other_boot, false),
+        ("a response", false, this_boot, true),
+        ("a response that asks back", true, this_boot, true),
+        ("a response to another boot", false, other_boot, false),
+        ("a request for another boot", true, other_boot, false),
+        ("an announcement", false, None, false),
+        ("a request", true, None, false),
     ];
-    for (name, release, reply, answers, is_admitted) in cases {
-        let frame = greeting(2, 2, 3, Hello { release, reply, answers, ..answer.clone() });
+    for (name, reply, answers, is_admitted) in cases {
+        let frame = greeting(2, 2, 3, Hello { reply, answers, ..answer.clone() });
         let (verdict, actions) = if !is_admitted {
             (UNANSWERED, "greet 2")
         } else if reply {
@@ -347,7 +339,7 @@ fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
             ("an answer on its connection", caller(probing(8, probe(OWN_LINEAGE))), UNREACHED, ""),
             ("another cluster is reached", caller(probing(2, probe(OTHER_LINEAGE))), UNREACHED, ""),
             ("its cluster is reached", caller(probing(2, probe(OWN_LINEAGE))), ACCEPTED, ""),
-            ("a release without probes", vec![old_release], ACCEPTED, ""),
+            ("a release without probes", vec![old_release], UNREACHED, "probe 2, probe 8"),
         ],
     );
 }

@@ -158,9 +158,7 @@ impl IncomingFrames {
             // only have been overtaken. Only the piece window limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
-            // A sender of release 0.3 can give any frame an odd id, so this may be a reordered
-            // burst, whose other pieces are on their way. The round is therefore limited to one
-            // request, so that few of them are sent twice.
+            // The first round is a single request.
             self.request(from, &BTreeSet::new(), MISSING_MAX, out);
         }
     }

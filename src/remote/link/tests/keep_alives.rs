@@ -134,7 +134,7 @@ fn a_keep_alive_acknowledges_the_replies_that_the_handles_have_received() {
 }
 
 #[test]
-fn each_member_that_can_decode_it_is_asked_for_the_short_ttl_after_the_attachment() {
+fn each_member_is_asked_for_the_short_ttl_after_the_attachment() {
     let ttl = 500 * MS;
     let (mut link, session) = link_with_session();
     link.shorten_session(session, ttl);
@@ -143,15 +143,11 @@ fn each_member_that_can_decode_it_is_asked_for_the_short_ttl_after_the_attachmen
     link.shorten_session(session, ttl);
     assert_eq!(all_sent(&mut link), []);
 
-    for (version, is_asked) in [(3, false), (4, true)] {
-        let state = MemberState { version, ..member_at(APPLIED) };
-        let (number, epoch) = attach_request(&connect_to(&mut link, state));
-        link.shorten_session(session, ttl);
-        assert_eq!(all_sent(&mut link), []);
-        tell(&mut link, number, attached(session, epoch, TTL));
-        let expected = is_asked.then_some(ClientPayload::Shorten { session, epoch, ttl });
-        assert_eq!(payloads(&mut link).pop(), expected);
-    }
+    let (number, epoch) = attach_request(&connect_to(&mut link, member_at(APPLIED)));
+    link.shorten_session(session, ttl);
+    assert_eq!(all_sent(&mut link), []);
+    tell(&mut link, number, attached(session, epoch, TTL));
+    assert_eq!(payloads(&mut link).pop(), Some(ClientPayload::Shorten { session, epoch, ttl }));
 }
 
 #[test]

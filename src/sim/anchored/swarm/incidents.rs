@@ -10,7 +10,6 @@ use super::{Options, Setup, Steps, pick};
 use crate::{
     config::ANCHORED_TTL_MAX,
     member::anchor::PROBATION,
-    release::Release,
     sim::{
         anchored::{
             Deployment, PRODUCTION, ensure,
@@ -139,9 +138,7 @@ impl Deployment {
     /// The anchor fails for as long as the options can cover.
     fn have_an_outage(&mut self, setup: Setup) -> Result<(), String> {
         let has_several_voters = self.voters(PRODUCTION).len() > 1;
-        let outlasts = setup.options == Options::OutlastOutage
-            && has_several_voters
-            && self.has_rules(Release::V0_8);
+        let outlasts = setup.options == Options::OutlastOutage && has_several_voters;
         if outlasts {
             // The leader may have restarted in a storm, and the last renewal may list other voters.
             self.run_for(PROBATION + seconds(3) + 4 * setup.call_time())?;
@@ -190,9 +187,6 @@ impl Deployment {
     /// The last instance stops, or is killed while it waits for a successor. It may be the winner
     /// of a tie-break. The next cluster must start as soon after a stop as after a kill.
     fn end_the_last_instance(&mut self, setup: Setup) -> Result<(), String> {
-        if !self.has_rules(Release::V0_8) {
-            return Ok(());
-        }
         if self.pods.len() == 2 && self.rng.chance(500_000) {
             self.wait_for_confirmation()?;
             let loser = self.any_of(&self.pods_of(PRODUCTION));
@@ -220,9 +214,6 @@ impl Deployment {
 
     /// A rolling update loses nothing, and pauses the cluster only for its handovers.
     fn update_all_instances(&mut self, setup: Setup) -> Result<(), String> {
-        if !self.has_rules(Release::V0_8) {
-            return self.without_recovery(Self::update_with_surge);
-        }
         self.without_recovery(|world| {
             world.with_pauses_up_to(setup.failover_max(), Self::update_with_surge)
         })
@@ -231,7 +222,7 @@ impl Deployment {
     /// Waits until the cluster could survive the loss of any pod, and returns one that votes. That
     /// takes three voters, or two that can break a tie.
     fn choose_victim(&mut self) -> Result<Option<usize>, String> {
-        if self.pods.len() == 1 || !self.has_rules(Release::V0_8) {
+        if self.pods.len() == 1 {
             return Ok(None);
         }
         if self.pods.len() == 2 {

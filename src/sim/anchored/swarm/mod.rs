@@ -9,7 +9,7 @@ mod storm;
 use std::{fmt, time::Duration};
 
 use super::{
-    Conditions, Deployment, PRODUCTION,
+    Conditions, Deployment,
     outages::OUTAGE,
     recovery::{seconds, short_wait},
     register::Latency,
@@ -59,15 +59,13 @@ impl Setup {
         // The second argument only selects a random stream.
         let mut rng = Rng::stream(seed, 0x5b << 32);
         let options = [Options::None, Options::RecoverAfter, Options::OutlastOutage];
-        let releases = [Release::V0_7, Release::V0_8];
         let conditions = match rng.below(10) {
             0..5 => Conditions::IDEAL,
             5..9 => Conditions::draw(seed),
             _ => Conditions::FARTHEST,
         };
-        let first_release = releases.get(rng.below(8) as usize).copied().unwrap_or(Release::OWN);
-        // Release 0.7 does not support a slow anchor.
-        let is_slow = rng.chance(300_000) && first_release > Release::V0_7;
+        let first_release = if rng.below(8) < 2 { Release::FLOOR } else { Release::OWN };
+        let is_slow = rng.chance(300_000);
         Self {
             options: pick(&mut rng, &options),
             // Most rules concern two voters.
@@ -84,9 +82,8 @@ impl Setup {
         let mut world = self.deploy(seed)?;
         // The first storm meets the pods of the earlier release, and begins their update.
         world.release = Release::OWN;
-        for round in 0..ROUNDS {
-            let has_incident = !self.is_noisy && (round > 0 || self.first_release >= Release::V0_8);
-            if has_incident {
+        for _ in 0..ROUNDS {
+            if !self.is_noisy {
                 let (name, incident) = pick(&mut world.rng, incidents::INCIDENTS);
                 world.play_with(name, self, incident)?;
             }
@@ -151,12 +148,6 @@ impl Deployment {
     /// Checks that the lock is granted within `bound`.
     fn expect_work(&mut self, bound: Duration) -> Result<(), String> {
         self.expect_token_above(self.newest_token(), bound)
-    }
-
-    /// Returns whether the present leader has the rules of `release`, or later ones.
-    fn has_rules(&self, release: Release) -> bool {
-        let status = self.leader(PRODUCTION).and_then(|leader| self.status(leader));
-        status.is_some_and(|status| status.release >= release)
     }
 }
 

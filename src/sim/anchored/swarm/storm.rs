@@ -14,7 +14,6 @@ use crate::{
         RescueError,
         anchor::{Record, State},
     },
-    release::Release,
     sim::{
         anchored::{
             Deployment, PRODUCTION, ensure,
@@ -92,13 +91,12 @@ impl Deployment {
             self.forget_writes(PRODUCTION);
         }
 
-        // The incidents have the bounds of the setup's own options and release.
+        // The incidents have the bounds of the setup's own options.
         (self.recover_after, self.anchor_outage) = options;
         let differs = |at: &usize| {
             let machine = &self.cluster.machines[*at];
             let settings = machine.settings();
             (settings.recover_after, settings.anchor_outage) != options
-                || machine.config.release == Release::V0_7
         };
         if self.pods.keys().any(differs) {
             self.without_recovery(Self::update_with_surge)?;
@@ -260,12 +258,9 @@ impl Storm<'_> {
     /// Runs until the cluster is healthy, and meanwhile replaces the pods that cannot go on.
     fn run_until_healthy(&mut self, bound: Duration) -> Result<bool, String> {
         let healthy = self.world.run_until(bound, |world| {
-            let is_upgraded = world.has_rules(Release::V0_8);
             for at in world.pods_of(PRODUCTION) {
                 let machine = &world.cluster.machines[at];
-                // Release 0.7 cannot join a cluster that a later one has founded.
-                let is_outdated = is_upgraded && machine.config.release == Release::V0_7;
-                if is_outdated || matches!(machine.state, machine::State::Dead(_)) {
+                if matches!(machine.state, machine::State::Dead(_)) {
                     self.has_lost_data = true;
                     world.replace(&[at]);
                 }

@@ -13,11 +13,7 @@ use super::{
     history::{History, Version},
     log::{Call, CallId, Expect, Log, ProcessId, Request, ServiceLog, is_not_empty},
 };
-use crate::{
-    id::Zxid,
-    op::{EventKind, Lifetime},
-    path::Path,
-};
+use crate::{id::Zxid, op::EventKind, path::Path};
 
 /// The earliest position at which each write can have been applied, by call.
 pub(super) struct Positions(Vec<Option<usize>>);
@@ -218,11 +214,6 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
                 continue;
             };
             let Some(put) = CallId::of(&before.data) else { continue };
-            // Under the rules of release 0.2, the cluster deletes a container without children even
-            // if it has a value.
-            if log.options.has_old_rules && before.stat.lifetime == Lifetime::Container {
-                continue;
-            }
             let fits = |deletion: &Deletion<'_>| {
                 *deletion.path == event.path
                     && deletion.range.contains(&position)
@@ -300,7 +291,6 @@ mod tests {
             fast_takeover: None,
             is_reliable: true,
             is_remote: false,
-            has_old_rules: false,
             oversized_bytes: 0,
             recipes: Recipes::ALL,
         });

@@ -267,9 +267,9 @@ impl Caller {
         let call = self.log.borrow_mut().add_call(service, request, expect);
         let result = if !deletes {
             term.put(path, call.data()).boxed()
-        } else if path.name() == "value" && !self.log.borrow().options.has_old_rules {
+        } else if path.name() == "value" {
             // The znode `value` has no children, and no other name has that prefix, so this range
-            // deletes the same as `delete`. The rules of release 0.2 have no ranges.
+            // deletes the same as `delete`.
             let range = ChildRange::of(path.parent().expect("it is in an item")).prefix("value");
             term.delete_in_steps(range).map_ok(drop).boxed()
         } else {

@@ -47,7 +47,6 @@ use self::{instance::ServiceUser, log::Log};
 use crate::{
     client::Client,
     id::NodeId,
-    release::Release,
     service::Service,
     sim::{Application, Cluster, Instance, Rng},
 };
@@ -75,9 +74,6 @@ pub(in crate::sim) struct Options {
     pub(in crate::sim) is_reliable: bool,
     /// Whether the processes are remote clients.
     pub(in crate::sim) is_remote: bool,
-    /// Whether the cluster stays on the rules of release 0.2, which delete a container without
-    /// children even if it has a value.
-    pub(in crate::sim) has_old_rules: bool,
     /// The size of a value that is too large for a znode.
     pub(in crate::sim) oversized_bytes: usize,
     /// The recipes that this run uses.
@@ -167,11 +163,6 @@ impl Options {
             Some(ttl) => Service::with_fast_takeover(client.clone(), ttl),
             None => Service::with_ttl(client.clone(), self.short_ttl),
         }
-    }
-
-    /// Returns the release that the members must be configured with.
-    pub(in crate::sim) fn release(self) -> Release {
-        if self.has_old_rules { Release::V0_2 } else { Release::OWN }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The znodes that a lock creates for its path, and leaves behind (docs/sharing.md).
 //!
 //! A lock creates the missing ancestors of its claim as containers. Each goes a grace period after
-//! its last child, or with that child under the rules of 0.8.
+//! its last child.
 
 use super::{
     fixtures::{add_remote_client, children, everyone, sole_member, writes},
@@ -12,7 +12,6 @@ use crate::{
     config::Limits,
     op::{Lifetime, Op, Quota, Rights},
     recipes::Layout,
-    release::Release,
 };
 
 /// Returns one kind of lock for a path.
@@ -28,21 +27,18 @@ const KINDS: [(&str, Kind); 5] = [
 
 const LOCK: &str = "/orders/17/payment";
 const GRACE: Duration = SECOND;
-const RELEASES: [Release; 2] = [Release::V0_8, Release::OWN];
 
-/// Returns a cluster of one member that runs `release`, with the grace period `GRACE`.
-fn member_of(release: Release) -> Fleet {
+/// Returns a cluster of one member with the grace period `GRACE`.
+fn short_grace_member() -> Fleet {
     let limits = Limits { container_grace: GRACE, ..Limits::default() };
     let builder = Cluster::builder().nodes(1);
-    Fleet::of(builder.config(move |config| config.limits(limits.clone()).release(release)))
+    Fleet::of(builder.config(move |config| config.limits(limits.clone())))
 }
 
-/// Returns the znodes of `/orders` that remain for good under the rules of `release`.
-fn leftovers(fleet: &mut Fleet, release: Release) -> Vec<String> {
-    if release > Release::V0_8 {
-        // A semaphore has four levels, and each waits for the grace period and a renewal interval.
-        fleet.run_for(4 * (GRACE + 600 * MS));
-    }
+/// Returns the znodes of `/orders` that remain for good.
+fn leftovers(fleet: &mut Fleet) -> Vec<String> {
+    // A semaphore has four levels, and each waits for the grace period and a renewal interval.
+    fleet.run_for(4 * (GRACE + 600 * MS));
     znodes_of_locks(fleet)
 }
 
@@ -66,12 +62,8 @@ enum Ending {
 
 #[test]
 fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
-    RELEASES.into_iter().for_each(check_endings);
-}
-
-fn check_endings(release: Release) {
     use Ending::*;
-    let mut fleet = member_of(release);
+    let mut fleet = short_grace_member();
     let remote = add_remote_client(&mut fleet);
     for (name, kind) in KINDS {
         for machine in [0, remote] {
@@ -83,8 +75,8 @@ fn check_endings(release: Release) {
                 let rival = if name == "read" { KINDS[2].1 } else { kind };
                 end_lock(&mut fleet, machine, [kind, rival], ending);
                 let is_kept = znodes_of_locks(&fleet).iter().any(|at| at == LOCK);
-                assert_eq!(is_kept, release > Release::V0_8, "{name}, {ending:?}");
-                let left = leftovers(&mut fleet, release);
+                assert!(is_kept, "{name}, {ending:?}");
+                let left = leftovers(&mut fleet);
                 assert_eq!(left, [""; 0], "{name} on machine {machine}, {ending:?}");
             }
         }
@@ -93,7 +85,7 @@ fn check_endings(release: Release) {
         // Each needs a new machine, because the previous one stays cut off.
         let machine = add_remote_client(&mut fleet);
         end_lock(&mut fleet, machine, [kind; 2], Expired);
-        assert_eq!(leftovers(&mut fleet, release), [""; 0], "{name}");
+        assert_eq!(leftovers(&mut fleet), [""; 0], "{name}");
     }
 }
 
@@ -155,11 +147,7 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
 
 #[test]
 fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
-    RELEASES.into_iter().for_each(check_cancellations);
-}
-
-fn check_cancellations(release: Release) {
-    let mut fleet = member_of(release);
+    let mut fleet = short_grace_member();
     let remote = add_remote_client(&mut fleet);
     for (name, kind) in KINDS {
         for machine in [0, remote] {
@@ -174,7 +162,7 @@ fn check_cancellations(release: Release) {
                 }
                 drop(call);
                 fleet.run_for(PROMPT);
-                assert_eq!(leftovers(&mut fleet, release), [""; 0], "{name} after {polls} polls");
+                assert_eq!(leftovers(&mut fleet), [""; 0], "{name} after {polls} polls");
                 if is_acquired {
                     break;
                 }
@@ -185,11 +173,11 @@ fn check_cancellations(release: Release) {
 
 #[test]
 fn an_election_and_a_refused_attempt_leave_no_znode() {
-    let mut fleet = member_of(Release::OWN);
+    let mut fleet = short_grace_member();
     let service = fleet.service(0);
     let candidate = fleet.wait(service.join_election(LOCK, "")).unwrap();
     fleet.wait(candidate.resign()).unwrap();
-    assert_eq!(leftovers(&mut fleet, Release::OWN), [""; 0]);
+    assert_eq!(leftovers(&mut fleet), [""; 0]);
 
     // The quota has room for the parents, but not for the znode of the holder.
     let quota = Some(Quota { nodes_hard: Some(3), ..Quota::default() });
@@ -216,16 +204,16 @@ fn a_path_stays_for_the_whole_grace_period_of_each_level() {
 
 #[test]
 fn a_path_that_has_become_a_semaphore_is_deleted() {
-    let mut fleet = member_of(Release::OWN);
+    let mut fleet = short_grace_member();
     let service = fleet.service(0);
     let held = fleet.wait(service.lock(LOCK).acquire()).unwrap();
     fleet.wait(service.semaphore("/orders/17", 4).run(|_| async {})).unwrap();
     fleet.wait(held.release()).unwrap();
-    assert_eq!(leftovers(&mut fleet, Release::OWN), [""; 0]);
+    assert_eq!(leftovers(&mut fleet), [""; 0]);
 }
 
 #[test]
-fn a_put_keeps_a_path_and_under_the_rules_of_0_8_so_does_a_set_an_acl_or_a_quota() {
+fn a_put_keeps_a_path_but_a_set_an_acl_or_a_quota_does_not() {
     let parent = || path("/orders/17");
     let acl = everyone(Rights::ALL);
     let quota = Some(Quota { nodes_hard: Some(100), ..Quota::default() });
@@ -235,43 +223,27 @@ fn a_put_keeps_a_path_and_under_the_rules_of_0_8_so_does_a_set_an_acl_or_a_quota
         Op::SetAcl { path: parent(), acl, version: None },
         Op::SetQuota { path: parent(), quota },
     ];
-    for release in RELEASES {
-        for change in &changes {
-            let mut fleet = member_of(release);
-            let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
-            fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
-            fleet.wait(held.release()).unwrap();
-            fleet.run_for(6 * GRACE);
-            let stays = release == Release::V0_8 || matches!(change, Op::Put { .. });
-            let expected: &[&str] = if stays { &["/orders", "/orders/17"] } else { &[] };
-            assert_eq!(znodes_of_locks(&fleet), expected, "{release}, {change:?}");
-        }
+    for change in &changes {
+        let mut fleet = short_grace_member();
+        let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
+        fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
+        fleet.wait(held.release()).unwrap();
+        fleet.run_for(6 * GRACE);
+        let stays = matches!(change, Op::Put { .. });
+        let expected: &[&str] = if stays { &["/orders", "/orders/17"] } else { &[] };
+        assert_eq!(znodes_of_locks(&fleet), expected, "{change:?}");
     }
-}
-
-#[test]
-fn under_the_rules_of_0_8_a_path_goes_with_the_quota_that_has_kept_it() {
-    let mut fleet = member_of(Release::V0_8);
-    let set_quota = |quota| Op::SetQuota { path: path(LOCK), quota }.into();
-    let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
-    fleet.wait(fleet.client(0).txn(set_quota(Some(Quota::default())))).unwrap();
-    fleet.wait(held.release()).unwrap();
-    assert_eq!(znodes_of_locks(&fleet).len(), 3);
-    fleet.wait(fleet.client(0).txn(set_quota(None))).unwrap();
-    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
 }
 
 #[test]
 fn a_semaphore_that_was_held_beyond_the_grace_period_can_be_used_and_is_deleted() {
-    for release in RELEASES {
-        let mut fleet = member_of(release);
-        let semaphore = fleet.service(0).semaphore(LOCK, 2);
-        let held = fleet.wait(semaphore.acquire()).unwrap();
-        fleet.run_for(3 * GRACE);
-        fleet.wait(semaphore.run(|_| async {})).unwrap();
-        fleet.wait(held.release()).unwrap();
-        assert_eq!(leftovers(&mut fleet, release), [""; 0], "{release}");
-    }
+    let mut fleet = short_grace_member();
+    let semaphore = fleet.service(0).semaphore(LOCK, 2);
+    let held = fleet.wait(semaphore.acquire()).unwrap();
+    fleet.run_for(3 * GRACE);
+    fleet.wait(semaphore.run(|_| async {})).unwrap();
+    fleet.wait(held.release()).unwrap();
+    assert_eq!(leftovers(&mut fleet), [""; 0]);
 }
 
 #[test]

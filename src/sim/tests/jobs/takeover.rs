@@ -6,7 +6,7 @@
 use testkit::{length, log::LogCapture};
 
 use super::*;
-use crate::{client::LeaseState, release::Release};
+use crate::client::LeaseState;
 
 /// The short TTLs under test. The first is the shortest allowed: ten ticks of 50 ms.
 const TTLS: [Duration; 2] = [Duration::from_millis(500), SECOND];
@@ -202,35 +202,6 @@ fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on
     // This also ends the remote client of that machine. Its job moves after about one TTL.
     kill(&mut fleet.cluster, fleet.nodes[0]);
     fleet.expect(SECOND / 2..=SECOND * 3 / 2, || next.len() == 1);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_running_job_gets_its_short_ttl_when_the_upgrade_is_finished() {
-    // The rules of release 0.4 have no short TTLs. The leader activates the current rules one
-    // second after all members support them.
-    let builder = Cluster::builder().config(|config| {
-        config.fast_takeover(TTLS[0]).release(Release::V0_4).upgrade_delay(SECOND)
-    });
-    let mut fleet = Fleet::of(builder);
-    let upgrade = |fleet: &mut Fleet, index: usize| {
-        fleet.cluster.machine_mut(fleet.nodes[index]).unwrap().config.release = Release::OWN;
-        fleet.restart(index);
-        fleet.run_for(2 * SECOND);
-    };
-    upgrade(&mut fleet, 0);
-    upgrade(&mut fleet, 2);
-    let log = LogCapture::default();
-    fleet.client(0).shared().set_logger(log.logger());
-    let service = fleet.service(0);
-    let (term, _holder) = hold(&mut fleet, &service, "/job");
-    fleet.run_for(2 * SECOND);
-    assert_eq!(term.ttl(), 2 * SECOND);
-    assert!(log.text().contains("finish the upgrade"), "{}", log.text());
-    upgrade(&mut fleet, 1);
-    fleet.until(|| term.ttl() == TTLS[0]);
-    fleet.run_for(3 * SECOND);
-    assert!(term.is_held());
 }
 
 #[test]

@@ -20,11 +20,10 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
     scene.fleet.wait(scene.control.pause()).unwrap();
     let control = scene.control.clone();
     // Each row leaves everyone only `rights` on `path`, which denies the command, and `ADMIN`,
-    // which lets the test restore the ACL. A resumption writes the pause. A request reads the
-    // candidates, and creates a child of `/job`.
+    // which lets the test restore the ACL. A resumption writes the pause. A request creates a child
+    // of `/job`.
     for (path, rights, command) in [
         ("/job/quorate-paused", Rights::READ, control.resume()),
-        ("/job/leader", Rights::WRITE, control.run(at(1))),
         ("/job", Rights::READ, control.run(at(1))),
     ] {
         scene.set_rights(path, rights | Rights::ADMIN);
