@@ -22,7 +22,7 @@ use quorate::{Identities, Limits, Member, Release, member::Anchor};
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
-use super::releases::{copy, stores};
+use super::releases::{FLOOR, copy, stores};
 
 for_releases!(V0_6.., a_blank_record_gets_a_first_cluster);
 
@@ -94,6 +94,24 @@ for_releases!(V0_7.., the_successor_of_a_closed_cluster_knows_the_downtime);
 
 fn the_successor_of_a_closed_cluster_knows_the_downtime(release: Release) {
     Instance::resume(release, "closed").check_downtime();
+}
+
+for_releases!(V0_6.., a_stored_tree_gets_automatic_recovery);
+
+/// The rules of 0.6 ignore the command that sets `recover_after`, so it must follow the raise.
+fn a_stored_tree_gets_automatic_recovery(release: Release) {
+    let recover_after = Some(Duration::from_secs(20));
+    for name in ["running", "rescuing", "survivor"] {
+        let mut stage = Stage::load(release, &format!("anchored/{name}"));
+        stage.recover_after = recover_after;
+        let instance = stage.resume(Some("data"));
+        wait::until("the setting in the state and in the record", || {
+            let status = instance.member.client().status().wait().expect("a status");
+            let record = stage.record.lock().expect("no panic");
+            status.recover_after == recover_after && field(&record, "wait") == ["20"]
+        });
+        instance.check_data();
+    }
 }
 
 /// Restarts both voters of a stage, each at a new address.
@@ -176,6 +194,7 @@ impl Stage {
     fn await_running(&self, (member, data): (Member, TempDir)) -> Instance {
         let old_record = self.old_record.clone();
         wait::until_ok("a ready member", || member.health().ready);
+        assert!(member.client().status().wait().expect("a status").release >= FLOOR);
         let new_record = wait::until_some("a renewal of the record", || {
             let text = self.record.lock().expect("no panic").clone();
             let is_renewed = field(&text, "renewal") != field(&old_record, "renewal");
@@ -224,6 +243,8 @@ impl Instance {
     /// that it took in `/app/id`.
     pub(crate) fn check_data(&self) {
         let member = &self.member;
+        // A tree is raised no further by itself, even in a successor, so that 0.9 can take it back.
+        assert_eq!(member.client().status().wait().expect("a status").release, FLOOR);
         assert_eq!(member.counter("/recipes/counter").add(1).wait(), Ok(42));
         let old_id = member.get("/app/id").wait().expect("a read").expect("the last id");
         let old_id: u64 = String::from_utf8_lossy(&old_id).parse().expect("a number");

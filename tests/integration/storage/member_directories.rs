@@ -13,7 +13,7 @@ use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{V0_3, copy, listing, path, stores},
+    releases::{FLOOR, V0_3, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
@@ -40,7 +40,7 @@ fn members_keep_their_identity_and_data(release: Release) {
         assert_eq!(status.members.len(), MEMBERS);
         assert_eq!(status.members[&status.id].voter, index < VOTERS);
         // Newer rules take effect only after all members have run their release for an hour.
-        assert_eq!(status.release, release, "the stored rules are still in force");
+        assert_eq!(status.release, FLOOR);
 
         // 7 is the last value that `tests/stores/common` has written. The linearizable read also
         // brings the view up to date.

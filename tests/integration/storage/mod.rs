@@ -35,6 +35,7 @@ macro_rules! for_releases {
 
 mod anchored;
 mod compaction;
+mod floor;
 mod lines;
 mod member_directories;
 mod outcomes;

@@ -1,6 +1,5 @@
-//! The containers that `tests/stores/transient/mod.rs` left behind are still *transient*: until the
-//! upgrade is finished, they are removed with their last child, and not after a grace period. Those
-//! of the last round are only in the log.
+//! The *transient* containers that `tests/stores/transient/mod.rs` left behind are removed a grace
+//! period after their last child. Those of the last round are only in the log.
 
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use quorate::Release;
 use tempfile::TempDir;
 
 use super::releases::{
-    V0_8, V0_9, check_recovered, children, copy, first_host, founders, open, open_single, stores,
+    V0_8, V0_9, check_recovered, children, copy, founders, open, open_single, stores,
 };
 
 /// Opens a copy of the stores. Returns its directory, the cluster, and the paths of the containers.
@@ -37,29 +36,11 @@ fn recovered(release: Release) -> (TempDir, World, Vec<String>) {
     (copies, cluster, containers)
 }
 
-#[test]
-fn containers_of_0_8_are_removed_with_their_last_claim() {
-    let (_copies, mut cluster, containers) = recovered(V0_8);
-    // The sessions of the claims expire.
-    cluster.until(|cluster| {
-        let counts = containers.iter().filter_map(|container| children(cluster, container));
-        let counts: Vec<u64> = counts.collect();
-        assert!(!counts.contains(&0), "a container has outlived its children");
-        counts.is_empty()
-    });
-    assert_eq!(children(&cluster, "/transient"), None);
-    for round in ROUNDS {
-        assert_eq!(children(&cluster, &format!("/written-{round}")), Some(0));
-    }
-}
-
 for_releases!(V0_8.., containers_get_a_grace_period);
 
 fn containers_get_a_grace_period(release: Release) {
     let (_copies, mut cluster, containers) = recovered(release);
-    let client = first_host(&cluster).client();
-    cluster.finish(client.finish_upgrade()).expect("all members run this release");
-
+    // The sessions of the claims expire.
     cluster.until(|cluster| children(cluster, "/transient/1/lock") == Some(0));
     cluster.run_for(Duration::from_secs(50));
     for container in &containers {
@@ -70,6 +51,14 @@ fn containers_get_a_grace_period(release: Release) {
         assert_eq!(children(&cluster, &format!("/transient/{round}/lock")), None);
         assert_eq!(children(&cluster, &format!("/written-{round}")), Some(0));
     }
+}
+
+/// These containers have no start of a grace period, which thus counts from time 0.
+#[test]
+fn containers_that_0_8_kept_are_removed_after_the_raise() {
+    let (_data, mut cluster) = open_single(V0_8, "rules/prompt-removal");
+    let kept = ["/data", "/acl", "/quota"];
+    cluster.until(|cluster| kept.iter().all(|container| children(cluster, container).is_none()));
 }
 
 /// `tests/stores/unused/mod.rs` has used 1,550 locks. Its leader has removed some of their
