@@ -224,7 +224,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
         if !marker.has_warned {
             marker.has_warned = true;
             warn!(self.client.shared().logger(), "a job ignores a drain marker: to drain this \
-                instance, run `quorate drain` of release 0.6 or later";
+                instance, run `quorate drain`";
                 "path" => %self.job, "marker" => %marker.path, "why" => why);
         }
         Ok(false)

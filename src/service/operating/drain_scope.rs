@@ -15,7 +15,7 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DrainScope {
     /// The jobs whose ACLs let every client contend for them. The marker is below
-    /// `/quorate/drained`, which is also where instances of release 0.5 look.
+    /// `/quorate/drained`.
     Open,
     /// The jobs at and below this znode, if [its ACL allows that](Self::has_authority). The marker
     /// is a child of the znode, so that the same ACL decides who creates and deletes the marker.

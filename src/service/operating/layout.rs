@@ -197,7 +197,7 @@ pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
 }
 
 /// Returns whether `name` is that of a znode that stands in for a contender or a semaphore permit.
-pub(in crate::service) fn is_placeholder_name(name: &str) -> bool {
+fn is_placeholder_name(name: &str) -> bool {
     name.contains(PLACEHOLDER)
 }
 

@@ -12,9 +12,7 @@ mod session_report;
 pub use drain_scope::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force};
 pub use evict::{Eviction, evict, ttl_to_await};
 pub use last_failure::{FailedJob, LastFailure};
-pub(super) use layout::{
-    BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER, is_placeholder_name,
-};
+pub(super) use layout::{BARRIER_MARKER, PARTITIONS_MARKER, SCHEDULE_MARKER, SEMAPHORE_MARKER};
 pub use layout::{
     Contender, Part, QueueKind, Recipe, SchedulePaths, drain_marker, drain_markers, is_placeholder,
     is_reserved, session_records,

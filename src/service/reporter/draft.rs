@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Draft {
     /// The name of the instance.
     pub(super) name: String,
-    /// The longest TTL that the session has had. Only the command line of release 0.5 relies on it.
+    /// The longest TTL that the session has had. A report without it cannot be parsed.
     pub(super) ttl: Duration,
     /// The times at which claims were granted. A znode is created when the wait for its claim
     /// begins, so its age would overstate the time for which a claim that has waited is held.

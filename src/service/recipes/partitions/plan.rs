@@ -1,8 +1,7 @@
 //! The plan, which says who should own each partition.
 //!
 //! It is text with one line per member: the name of its znode, and then its partitions in the order
-//! in which it got them. Every member has a line, even without partitions, because release 0.3
-//! rewrites a plan that does not list exactly the members.
+//! in which it got them. Every member has a line, even without partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -2,8 +2,8 @@
 //!
 //! A member's znode is named `<call>-<identity>-member`, where `<call>` is the id of its session in
 //! 16 hexadecimal digits, followed by a number. The names therefore sort by age. The identity is
-//! hashed, and is missing in release 0.3. While a member is on probation, there is also the znode
-//! `<call>-probation`.
+//! hashed. It is missing in a znode of release 0.3, which stays in a stored tree until its session
+//! expires. While a member is on probation, there is also the znode `<call>-probation`.
 
 use bytes::Bytes;
 

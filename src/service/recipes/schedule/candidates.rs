@@ -7,8 +7,7 @@
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
 //! On a member, `<id>` ends with `@<member>`, so that the leader asks only one candidate of each
-//! member. From release 0.6 on, `<id>` begins with `v6-`. Earlier releases only compare ids, so
-//! they accept that prefix.
+//! member. `<id>` begins with `v6-`.
 //!
 //! The leader replaces the second `-` of its id with `+` if the schedule is heavy, and otherwise
 //! with `=`. The sign replaces a character, because a full quota refuses a write that makes the
@@ -25,9 +24,7 @@ use crate::{
     op::Op,
     path::Path,
     recipes::layout::sequence,
-    service::{
-        Followed, Service, operating::is_placeholder_name, snapshots::Znodes, writes::WriteOrigin,
-    },
+    service::{Followed, Service, snapshots::Znodes, writes::WriteOrigin},
 };
 
 /// One candidate's view of the election.
@@ -48,7 +45,7 @@ struct CandidateData<'a> {
     question: Option<&'a str>,
     /// The time on this candidate's clock. Only an answer has one.
     time: Option<u64>,
-    /// The first due time after `time`. A candidate of release 0.4 leaves it out.
+    /// The first due time after `time`. Only an answer has one.
     next_due: Option<u64>,
 }
 
@@ -57,9 +54,8 @@ struct CandidateData<'a> {
 pub(super) struct NextCandidate {
     /// The time on its clock, in milliseconds since the Unix epoch.
     pub(super) time: u64,
-    /// Its first due time after `time`: 0 if its times have ended, and `None` if the candidate runs
-    /// release 0.4.
-    pub(super) next_due: Option<u64>,
+    /// Its first due time after `time`, or [`NO_DUE_TIME`] if its times have ended.
+    pub(super) next_due: u64,
 }
 
 impl Candidates {
@@ -86,7 +82,7 @@ impl Candidates {
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
             let Some((_, Some(leader))) = queue.first() else { continue };
-            // A leader has neither sign before its first write, or if it runs an earlier release.
+            // A leader has neither sign before its first write.
             if leader.id.contains([HEAVY, LIGHT]) {
                 self.share.set_heavy(leader.id.contains(HEAVY));
             }
@@ -164,7 +160,7 @@ impl Candidates {
         let znodes = self.znodes.get();
         let (_, data) = witnesses(&znodes).into_iter().next()?;
         let time = data.answer_to(question)?;
-        Some(NextCandidate { time, next_due: data.next_due })
+        Some(NextCandidate { time, next_due: data.next_due? })
     }
 
     /// Returns the number of candidates, including the leader.
@@ -172,15 +168,10 @@ impl Candidates {
         self.znodes.latest().keys().filter(|path| sequence(path.name()).is_some()).count()
     }
 
-    /// Returns whether a candidate runs a release before 0.6, whose id lacks [`ID_PREFIX`].
-    pub(super) fn has_release_before_0_6(&self) -> bool {
-        self.znodes.latest().iter().any(|(path, data)| ignores_reruns(path.name(), data))
-    }
-
-    /// Returns whether a candidate runs release 0.3, which is recognized by data that cannot be
-    /// parsed. Such a candidate answers no questions, and uses the czxid of its znode as its
-    /// fencing token.
-    pub(super) fn has_release_0_3(&self) -> bool {
+    /// Returns whether the queue has a znode that cannot be asked, because it lacks the data of a
+    /// candidate. The placeholder of an eviction may lack it, and so may the candidate of a stopped
+    /// instance of an earlier release, until its session expires.
+    pub(super) fn has_unknown_candidate(&self) -> bool {
         queue(&self.znodes.latest()).iter().any(|(_, data)| data.is_none())
     }
 }
@@ -202,17 +193,7 @@ impl<'a> CandidateData<'a> {
     }
 }
 
-/// Returns whether the znode with this `name` and `data` is a candidate of a release before 0.6.
-/// Such a candidate ignores a *rerun*, an operator's request to run the job for a given due time.
-pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
-    // When an operator evicts a leader, a placeholder znode takes the place of its claim for a
-    // while. No instance stands behind that znode.
-    let is_candidate = sequence(name).is_some() && !is_placeholder_name(name);
-    is_candidate && CandidateData::parse(data).is_none_or(|data| !data.id.starts_with(ID_PREFIX))
-}
-
-/// Returns the candidates in the order in which they lead. Those of release 0.3 have no data that
-/// can be parsed.
+/// Returns the candidates in the order in which they lead, each with its data if that is valid.
 fn queue(znodes: &Znodes) -> Vec<(&Path, Option<CandidateData<'_>>)> {
     let candidates = znodes.iter().filter(|(path, _)| sequence(path.name()).is_some());
     let mut queue: Vec<_> =
@@ -237,7 +218,8 @@ fn witnesses(znodes: &Znodes) -> Vec<(&Path, CandidateData<'_>)> {
 }
 
 const MARKER: &str = "quorate:scheduler ";
-/// Marks the id of a candidate of release 0.6 or later.
+/// Begins the id of a candidate. Release 0.9 refuses to request a run for a given time while a
+/// candidate lacks it.
 const ID_PREFIX: &str = "v6-";
 /// The sign in the leader's id for long runs.
 const HEAVY: char = '+';
@@ -253,21 +235,6 @@ pub(super) const NO_DUE_TIME: u64 = 0;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_candidate_of_an_earlier_release_ignores_a_request_for_a_given_time() {
-        let candidate = "00ab__lock__0000000007";
-        let placeholder = "~evicted-00ab__lock__0000000007";
-        for (name, data, expected) in [
-            (candidate, "quorate:scheduler v6-1-2@3", false),
-            (candidate, "quorate:scheduler 1-2@3", true),
-            (candidate, "", true),
-            (placeholder, "", false),
-            ("notes", "", false),
-        ] {
-            assert_eq!(ignores_reruns(name, data.as_bytes()), expected, "{name}: {data}");
-        }
-    }
 
     #[test]
     fn the_witnesses_are_the_next_four_candidates_on_other_members_in_the_order_of_the_queue() {

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use futures_util::future::try_join4;
 
 use super::{
-    ScheduleEntry, TIME_MAX, candidates, is_outdated, millis_rounded_up, pauses::SchedulePauses,
+    ScheduleEntry, TIME_MAX, is_outdated, millis_rounded_up, pauses::SchedulePauses,
     progress::listed_times, put, schedule_entries, system_time, upcoming_times,
 };
 use crate::{
     client::Error,
-    op::{CreateMode, List, Op, OpError, Txn},
+    op::{CreateMode, Op, OpError, Txn},
     path::Path,
     request::RequestError,
     service::{
@@ -162,15 +162,12 @@ impl ScheduleControl {
     /// # Errors
     ///
     /// Fails with [`Error::InvalidArgument`] if `due` is in the future. Fails with
-    /// [`Error::Conflict`] if a request for another time has not started yet, or if an instance of
-    /// an earlier release, which would ignore the request, takes part in the schedule. Otherwise it
-    /// fails as [each call](Self#errors) does.
+    /// [`Error::Conflict`] if a request for another time has not started yet. Otherwise it fails as
+    /// [each call](Self#errors) does.
     #[doc(alias = "trigger", alias = "rerun", alias = "backfill")]
     pub fn run(&self, due: SystemTime) -> Operation<'static, ()> {
         self.operate(move |service, paths| async move {
             let due = check_past(due, service.system_time())?;
-            check_candidates(&service, &paths.election).await?;
-
             let data = encode_request(due);
             let pending = loop {
                 let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
@@ -290,27 +287,6 @@ fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
 /// Returns `time` in milliseconds since the Unix epoch, rounded as due times are.
 fn unix_ms_rounded_up(time: SystemTime) -> u64 {
     millis_rounded_up(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
-}
-
-/// Fails if a candidate runs a release that does not know requests for a given time. The request
-/// would wait for as long as that candidate leads.
-async fn check_candidates(service: &Service, election: &Path) -> Result<(), Error> {
-    let mut children = match service.scan(List::of(election.clone()).with_data()).await {
-        // The cluster deletes an election that has had no candidate for a while.
-        Err(error) if error.is_no_node() => return Ok(()),
-        children => children?,
-    };
-    while let Some(child) = children.next_async().await {
-        let child = child?;
-        if candidates::ignores_reruns(&child.name, &child.data.unwrap_or_default()) {
-            return Err(Error::Conflict {
-                path: election.clone(),
-                found: "a candidate of release 0.5 or earlier".to_owned(),
-                expected: "all instances of the schedule to be upgraded".to_owned(),
-            });
-        }
-    }
-    Ok(())
 }
 
 fn create(path: Path, data: Bytes) -> Op {

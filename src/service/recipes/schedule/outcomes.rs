@@ -2,7 +2,7 @@
 //! outcomes").
 //!
 //! The znode of the outcomes also has some flags of the progress, most of them about a change of
-//! the due times, because the progress's other znodes must keep the format of release 0.5. The
+//! the due times, because the formats of the progress's other znodes cannot be extended. The
 //! `runs` that some functions take are the schedule's separate list of recent attempts.
 
 mod carrying;

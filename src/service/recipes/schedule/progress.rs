@@ -32,8 +32,8 @@ use crate::{
     task::guarded, time::Downtime,
 };
 
-/// The progress of a schedule. Release 0.3 knows only `last`. The `outcomes` have a znode of their
-/// own, and the other fields are the progress's *notes*.
+/// The progress of a schedule. `last` and the `outcomes` each have a znode of their own, and the
+/// other fields are the progress's *notes*.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ScheduleProgress {
     /// No time up to this one remains to be run.
@@ -52,8 +52,8 @@ pub(super) struct ScheduleProgress {
     /// the old one.
     changed_at: Option<u64>,
     /// The ctime of the znode `last`, which shows whether the schedule began on a wrong clock.
-    /// `None` if an operator or release 0.3 has made the latest write to that znode, or if the
-    /// progress comes from the anchor.
+    /// `None` if the latest write to that znode has left out the notes, as an operator's does, or
+    /// if the progress comes from the anchor.
     created_at: Option<u64>,
     /// Invariant: complete up to `last`, once the progress is [reconciled](Self::reconcile).
     pub(super) outcomes: Outcomes,
@@ -82,8 +82,8 @@ struct Rewind {
 impl ScheduleProgress {
     /// Creates the progress from its znodes. `stat` is that of the znode with `last`.
     ///
-    /// Notes that belong to another `last` are ignored, because an operator or release 0.3 has then
-    /// written that znode alone.
+    /// Notes that belong to another `last` are ignored, because that znode was then written alone,
+    /// as by an operator.
     pub(super) fn new(last: u64, stat: &Stat, notes: &[u8], outcomes: Option<Outcomes>) -> Self {
         let is_new = stat.version == 0;
         let mut progress = Self {
@@ -387,9 +387,8 @@ impl ScheduleProgress {
         self.pass(schedule, due, Fate::Open { since: now });
     }
 
-    /// Notes the attempts that earlier leaders have counted, because a leader of release 0.5 does
-    /// not note them in the outcomes. Returns whether they are those of a time that remains to be
-    /// run.
+    /// Notes the attempts that earlier leaders have counted, because the stored outcomes may lack
+    /// them. Returns whether they are those of a time that remains to be run.
     pub(super) fn inherit_attempts(&mut self, count: AttemptCount) -> bool {
         let is_pending = count.started > 0 && count.due > self.last;
         if is_pending {
@@ -704,7 +703,7 @@ impl Notes {
 }
 
 /// Returns the due times that remain to be run, from the data of a schedule's `last` and `notes`.
-/// There are none if an operator or release 0.3 has written `last`.
+/// There are none if `last` was written without the notes, as by an operator.
 pub fn upcoming_times(last: &[u8], notes: &[u8]) -> Vec<u64> {
     let notes = Notes::parse(notes).filter(|notes| notes.last.to_be_bytes() == last);
     notes.map(|notes| notes.upcoming.into()).unwrap_or_default()

@@ -135,7 +135,7 @@ impl Key {
 
     /// Returns the znode's *demand*: the number of semaphore permits that it holds or waits for.
     ///
-    /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those clients
+    /// A place that does not state a number belongs to a client such as Curator or kazoo. Those
     /// assume that nobody takes a permit while they are first in the mutex, so no limit covers it,
     /// and it holds up every place behind it.
     pub(super) fn demand(&self) -> u64 {

@@ -404,7 +404,7 @@ fn a_restore_leaves_the_outcomes_of_the_times_that_it_skips_unknown() {
     }
 }
 
-/// A leader of release 0.5 advances `last` and lists its runs, but leaves the outcomes alone.
+/// A stored tree of release 0.5 has `last` and the list of runs, but no outcomes for them.
 #[test]
 fn the_times_that_an_old_release_has_passed_get_their_outcomes_from_its_runs() {
     let mut scene = Scene::new();

@@ -370,7 +370,7 @@ fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));
     scene.run(2);
-    // Release 0.3 writes only `/job/last`, so its progress does not show which leap has led there.
+    // An operator writes only `/job/last`, so the progress does not show which leap has led there.
     let tomorrow = ((START + DAY) * 1_000).to_be_bytes().to_vec();
     let client = scene.fleet.client(0);
     drop(client.set(&"/job/last".parse().unwrap(), tomorrow, None));

@@ -1,7 +1,5 @@
 //! The control of a schedule from code (docs/schedules.md).
 
-use std::future::ready;
-
 use super::{
     outcomes::{Scene, at, from_5_every},
     *,
@@ -141,7 +139,7 @@ fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
 }
 
 #[test]
-fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it() {
+fn a_run_is_refused_for_the_future_and_for_a_path_without_a_schedule() {
     let mut scene = Scene::new();
     // The schedule does not exist yet.
     let error = scene.fleet.wait(scene.control.pause()).unwrap_err();
@@ -154,15 +152,6 @@ fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it()
     let other_use = scene.service(1).schedule_control("/job/last");
     assert!(matches!(scene.fleet.wait(other_use.status()), Err(Error::Conflict { .. })));
 
-    // A candidate of release 0.5, which would ignore the request, announces itself with this data.
-    // Its id, `1-2`, lacks the prefix `v6-` of later releases.
-    let old = scene.service(1).lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(()));
-    let old = scene.fleet.spawn(old);
-    scene.fleet.run_for(PROMPT);
-    let error = scene.fleet.wait(scene.control.run(at(5))).unwrap_err();
-    assert!(error.to_string().contains("a candidate of release 0.5"), "{error}");
-    drop(old);
-    scene.fleet.run_for(PROMPT);
     scene.fleet.wait(scene.control.run(at(5))).unwrap();
     scene.await_starts(2);
 }

@@ -2,7 +2,7 @@
 //! at `/report`.
 
 use std::{
-    future::{pending, ready},
+    future::pending,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -56,34 +56,32 @@ fn the_term_fence_and_token_of_a_run_end_with_it() {
     });
 }
 
-/// Release 0.3 leads a schedule with a plain election at its child `leader`, and has one token for
-/// all runs: the czxid of its candidate. `lead` on that path stands in for it here.
+/// The placeholder of an eviction may have no data. Neither has a candidate of release 0.3, which
+/// stays in a stored tree until its session expires. `lead` stands in for them here.
 #[test]
-fn tokens_do_not_fall_when_an_old_release_takes_over() {
+fn a_schedule_goes_on_behind_and_before_a_candidate_without_data() {
     on_member_and_remote(|mut sim| {
-        let first = sim.service(sim.local);
-        let second = sim.service(sim.peer);
+        let service = sim.service(sim.local);
+        let other = sim.service(sim.peer);
         let log = Log::new();
-        let leader = run(&mut sim, &first, Schedule::every(SECOND / 10), &log);
+        let first = run(&mut sim, &service, Schedule::every(SECOND), &log);
+        sim.run_until(|| !log.entries().is_empty());
+        let ahead = sim.spawn(other.lead("/report/leader", |_| pending::<()>()));
         sim.run_for(SETTLE);
-        // This candidate is ahead of the old release in the queue. When it becomes the leader, it
-        // must resign and go behind the old one, whose token would otherwise be below that of its
-        // runs.
-        let _next = run(&mut sim, &second, Schedule::every(SECOND / 10), &log);
+        let _second = run(&mut sim, &service, Schedule::every(SECOND), &log);
+        sim.run_for(SETTLE);
+        let _behind = sim.spawn(other.lead("/report/leader", |_| pending::<()>()));
         sim.run_for(3 * SECOND);
-        let old_log = log.clone();
-        let old = sim.spawn(second.lead("/report/leader", move |term| {
-            // The Unix epoch as the due time marks the entry of the old release in the log.
-            old_log.push((SystemTime::UNIX_EPOCH, term));
-            ready(())
-        }));
-        sim.run_for(SECOND);
-        drop(leader);
-        sim.join(old).unwrap();
-        sim.run_for(SECOND);
+
+        drop(first);
+        sim.run_for(SETTLE);
+        let before = log.entries().len();
+        sim.run_for(2 * SECOND);
+        assert_eq!(log.entries().len(), before, "the candidate without data leads");
+        drop(ahead);
+        sim.run_until(|| log.entries().len() >= before + 3);
         let runs = log.entries();
-        assert!(runs.is_sorted_by_key(|(_, term)| term.token()), "{runs:?}");
-        assert_ne!(runs[runs.len() - 1].0, SystemTime::UNIX_EPOCH, "the schedule goes on");
+        assert!(runs.is_sorted_by(|earlier, later| earlier.1.token() < later.1.token()));
     });
 }
 

@@ -113,7 +113,7 @@ fn waiters_of_several_services_are_served_in_order() {
     });
 }
 
-/// Curator, kazoo and release 0.3 take the mutex as a plain lock.
+/// Curator and kazoo take the mutex as a plain lock.
 #[test]
 fn no_permit_is_created_while_another_client_holds_the_mutex() {
     in_each_layout(|mut sim, layout| {

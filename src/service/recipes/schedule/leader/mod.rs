@@ -90,13 +90,9 @@ pub(super) struct Leader<'a> {
     is_restored: bool,
     /// The czxid of the znode `last`. An inherited request is created in the same transaction.
     created_zxid: Zxid,
-    /// The mzxid of the leader's own znode. Each write of a run requires the znode to still have
-    /// this mzxid, so a late write of an earlier run fails. Unlike `token`, it advances even while
-    /// an instance of release 0.3 is a candidate.
-    fence_zxid: Zxid,
-    /// The fencing token of the next run, or `None` before this leader's first write. It is neither
-    /// set nor raised while an instance of release 0.3 is a candidate. That instance will use the
-    /// czxid of its znode as its token, which must not be lower than those of earlier runs.
+    /// The fencing token of the next run, or `None` before this leader's first write. It is the
+    /// mzxid of the leader's own znode. Each write of a run requires the znode to still have this
+    /// mzxid, so a late write of an earlier run fails.
     token: Option<Zxid>,
     /// The time of the last comparison of clocks.
     compared_at: Duration,
@@ -225,7 +221,6 @@ impl<'a> Leader<'a> {
             created_zxid: stat.czxid,
             tenure_began_at: scheduler.service.now(),
             turn: scheduler.share.begin_turn(),
-            fence_zxid: guard.term().token(),
             token: None,
             undeletable_commands: SmallMap::new(),
             pausing: Pausing::default(),
@@ -248,22 +243,19 @@ impl<'a> Leader<'a> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<(), Error> {
         let scheduler = self.scheduler;
-        // A candidate of release 0.3 uses the czxid of its znode as its token, which would be lower
-        // than those of the runs that this leader makes. This leader therefore resigns, and queues
-        // behind it.
-        if self.candidates.has_release_0_3() {
-            return Ok(());
-        }
-
         // The agreement makes this leader's first write, which yields its token.
         if let Ok(agreed) = self.agree_on_time().until(scheduler.must_resign()).await {
             agreed?;
         }
         self.resume_backoff();
 
-        // There is no token if the agreement was interrupted, or a candidate of release 0.3 has
-        // joined. Each wait below ends with `Err` when this instance must resign.
-        while self.token.is_some() {
+        // There is no token if the agreement was interrupted.
+        if self.token.is_none() {
+            return Ok(());
+        }
+
+        // Each wait below ends with `Err` when this instance must resign.
+        loop {
             let Ok(next) = self.wait_until_due().until(scheduler.must_resign()).await else {
                 break;
             };

@@ -205,12 +205,10 @@ impl Leader<'_> {
 
         // The run is fenced by the mzxid of the leader's znode. The leader's next write changes
         // that, so a late write of this run fails even while the same instance leads.
-        let to = self.fence_zxid.as_u64();
+        let token = self.token.expect("a leader without a token resigns");
+        let to = token.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
-        // `token` is the fencing token of the run. A leader has none before its first write, and
-        // its loop starts no run without one.
-        let token = self.token.expect("a leader without a token resigns");
         // There is no term for the run if the lease has run out.
         let Some(mut run) = self.guard.nested(token, fence)? else {
             return Ok(AttemptEnd::Interrupted);

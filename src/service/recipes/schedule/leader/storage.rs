@@ -167,12 +167,7 @@ impl Leader<'_> {
         // again.
         let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
         let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
-        self.fence_zxid = stat.mzxid;
-        // A candidate of release 0.3 will use the czxid of its znode as its token. A token that
-        // advanced while that candidate waits would be higher than the next leader's.
-        if !self.candidates.has_release_0_3() {
-            self.token = Some(stat.mzxid);
-        }
+        self.token = Some(stat.mzxid);
         Ok(*stat)
     }
 

@@ -45,10 +45,8 @@ impl Leader<'_> {
         }
 
         let candidates = self.candidates.count();
-        // `begin_handover` returns whether the turn is over. Beside a candidate of release 0.5,
-        // which resigns every 5 s, this leader hands over even before its turn is over. Otherwise
-        // it would get nearly all runs.
-        if !self.turn.begin_handover(candidates) && !self.candidates.has_release_before_0_6() {
+        // `begin_handover` returns whether the turn is over.
+        if !self.turn.begin_handover(candidates) {
             return Ok(false);
         }
 
@@ -78,8 +76,8 @@ impl Leader<'_> {
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         // `witness_paths` are the next candidates on other machines, and only those can be asked.
-        // One of release 0.3 would not answer.
-        if self.candidates.witness_paths().is_empty() || self.candidates.has_release_0_3() {
+        // An unknown candidate could come before the one that answers, and would make no runs.
+        if self.candidates.witness_paths().is_empty() || self.candidates.has_unknown_candidate() {
             return Ok(false);
         }
 
@@ -97,7 +95,7 @@ impl Leader<'_> {
                 // `agree` allows a difference of 10 s in either direction.
                 return Ok(clock::agree(offset, own_offset)
                     && offset - own_offset <= i128::from(as_millis(ahead_max))
-                    && successor.next_due == Some(next_due));
+                    && successor.next_due == next_due);
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
             let Ok(changed) = self.candidates.changed().until(expiry).await else {

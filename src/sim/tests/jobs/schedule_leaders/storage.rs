@@ -47,7 +47,7 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));
     scene.run_to(22);
-    // A leader of release 0.5 stores no outcomes, but has listed every second time as given up. A
+    // A stored tree of release 0.5 has no outcomes, but lists every second time as given up. A
     // line has the due time, the start, the duration in ms, the outcome, the origin, the instance
     // and a message. The times in between are unknown. That makes 18 entries, and the outcomes keep
     // 16.

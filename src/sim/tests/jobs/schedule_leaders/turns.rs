@@ -35,27 +35,31 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
 
 #[test]
 #[ignore = "slow"]
-fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
-    for has_old_release in [false, true] {
-        // Remote clients count as machines of their own, even if they use the same member.
-        let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
-        let names = Log::new();
-        scene.run_to(4);
-        let _first = scene.call_named(0, 'a', from_5_every(1), MS, &names);
-        let _second = scene.call_named(0, 'b', from_5_every(1), MS, &names);
-        // A candidate of release 0.5 announces itself with this data. That release resigns every 5
-        // s, so a newer leader does the same, or it would get nearly all runs.
-        let _old = has_old_release.then(|| {
-            let service = scene.service(0);
-            scene
-                .fleet
-                .spawn(service.lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(())))
-        });
-        scene.run_to(11);
-        // These are the runs of the times 5 to 11.
-        let expected = if has_old_release { "aaaaaab" } else { "aaaaaaa" };
-        assert_eq!(String::from_iter(names.entries()), expected);
-    }
+fn a_turn_of_short_runs_outlasts_5_s() {
+    // Remote clients count as machines of their own, even if they use the same member.
+    let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
+    let names = Log::new();
+    scene.run_to(4);
+    let _first = scene.call_named(0, 'a', from_5_every(1), MS, &names);
+    let _second = scene.call_named(0, 'b', from_5_every(1), MS, &names);
+    scene.run_to(11);
+    // These are the runs of the times 5 to 11.
+    assert_eq!(String::from_iter(names.entries()), "aaaaaaa");
+}
+
+#[test]
+fn a_turn_is_not_handed_to_a_candidate_without_data() {
+    let mut scene = Scene::new();
+    let names = Log::new();
+    // A run of 5 s ends the turn.
+    let _first = scene.call_named(0, 'a', from_5_every(6), 5 * SECOND, &names);
+    // Like the placeholder of an eviction, this candidate would make no runs.
+    let unknown = scene.service(1).lead("/job/leader", |_| std::future::pending::<()>());
+    let _unknown = scene.fleet.spawn(unknown);
+    scene.fleet.run_for(PROMPT);
+    let _second = scene.call_named(1, 'b', from_5_every(6), 5 * SECOND, &names);
+    scene.run_to(12);
+    assert_eq!(names.entries(), ['a', 'a']);
 }
 
 #[test]
