@@ -129,7 +129,7 @@ impl AclCommand {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
         let written = match client.txn(txn).wait() {
-            // Under the rules of 0.8, the path of a lock comes and goes with its holders.
+            // The path of a lock is created by its first holder, and deleted after its last use.
             Err(error) if has_changed(&error) => return Ok(None),
             written => written.map_err(|error| self.explain_refusal(error))?,
         };

@@ -92,8 +92,7 @@ impl Cluster {
             let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
             connect = connect.secret(secret.map_err(Failure::usage)?);
         }
-        // With certificates, the TLS handshake already checks the cluster's name. Unlike the check
-        // that `Connect::cluster` asks for, it also works with members of older releases.
+        // With certificates, the TLS handshake already checks the cluster's name.
         if self.certificate.is_none() {
             if let Some(name) = &self.cluster {
                 connect = connect.cluster(name);

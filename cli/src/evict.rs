@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{ArgGroup, Args};
 use quorate::{
-    Client, Path, SessionId,
+    Path, SessionId,
     client::ClientKind,
     service::operating::{Eviction, evict, ttl_to_await},
 };
@@ -33,8 +33,7 @@ pub(crate) struct Evict {
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
     // The wait in this help text is the time for which the placeholders keep the next holder out.
-    /// Wait at least as long as for a holder with this TTL; required if the member runs a release
-    /// before 0.6, which does not tell the TTL
+    /// Wait at least as long as for a holder with this TTL, even if the holder's own is shorter
     #[arg(long, value_name = "TIME", value_parser = time)]
     delay: Option<Duration>,
     /// Evict a holder that may be a ZooKeeper client. It may never notice, and keep working

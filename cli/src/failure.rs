@@ -124,7 +124,7 @@ impl fmt::Display for Failure {
 }
 
 const FAILED: u8 = 1;
-const USAGE: u8 = 2;
+pub(crate) const USAGE: u8 = 2;
 const NOT_FOUND: u8 = 3;
 const OUTCOME_UNKNOWN: u8 = 4;
 const UNREACHABLE: u8 = 5;

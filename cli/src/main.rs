@@ -40,7 +40,7 @@ mod tree;
 mod ui;
 mod watch;
 
-use std::{env, ffi::OsString, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -91,13 +91,7 @@ fn run() -> Result<ExitCode, Failure> {
 
 /// Parses the arguments. Flags override the environment, which overrides the `--config` file.
 fn parse() -> Result<Arguments, Failure> {
-    let mut words: Vec<OsString> = env::args_os().collect();
-    let mut arguments = parse_words(&words);
-    // For compatibility, `serve` also accepts its options after a `--`.
-    if matches!(&arguments.command, Command::Serve(serve) if !serve.after_separator.is_empty()) {
-        words.retain(|word| word != "--");
-        arguments = parse_words(&words);
-    }
+    let arguments = parse_with(parser());
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
     // For these, the file is a zoo.cfg with ZooKeeper's keys.
     if matches!(arguments.command, Command::Serve(_) | Command::Import(_)) {
@@ -115,20 +109,13 @@ fn parse() -> Result<Arguments, Failure> {
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));
     }
-    let matches = command.try_get_matches().unwrap_or_else(|error| exit_with(&error, 2));
-    Arguments::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string()))
+    Ok(parse_with(command))
 }
 
-/// Parses flags and the environment, or exits. A usage error has the exit code 2, but 1 for
-/// `serve`, on which scripts written for release 0.2 may rely.
-fn parse_words(words: &[OsString]) -> Arguments {
-    let matches = parser().try_get_matches_from(words);
-    matches.and_then(|matches| Arguments::from_arg_matches(&matches)).unwrap_or_else(|error| {
-        // The error does not say which subcommand it belongs to.
-        let lenient = parser().ignore_errors(true).try_get_matches_from(words);
-        let is_serve = lenient.is_ok_and(|matches| matches.subcommand_name() == Some("serve"));
-        exit_with(&error, if is_serve { 1 } else { 2 })
-    })
+/// Parses flags and the environment, or exits.
+fn parse_with(parser: clap::Command) -> Arguments {
+    let arguments = parser.try_get_matches().and_then(|found| Arguments::from_arg_matches(&found));
+    arguments.unwrap_or_else(|error| exit_with(&error))
 }
 
 /// Returns the parser. It takes an empty environment variable as unset, unless that would turn a
@@ -137,8 +124,8 @@ fn parser() -> clap::Command {
     environment::ignore_empty(Arguments::command())
 }
 
-/// Prints the help and exits with 0, or prints an error and exits with `code`.
-fn exit_with(error: &clap::Error, code: i32) -> ! {
+/// Prints the help and exits with 0, or prints an error and exits with the code of a usage error.
+fn exit_with(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
@@ -149,5 +136,5 @@ fn exit_with(error: &clap::Error, code: i32) -> ! {
     for name in environment::wrongly_empty() {
         print::note(format_args!("note: {name} is empty: give it a value, or unset it"));
     }
-    std::process::exit(code)
+    std::process::exit(failure::USAGE.into())
 }

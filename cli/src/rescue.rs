@@ -126,13 +126,9 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
         }
         thread::sleep(POLL_INTERVAL);
     }
-    if last_text.is_empty() {
-        // Release 0.2 takes the request, but writes no result.
-        print::note("the instance took the request; see its log and its readiness for the outcome");
-        return Ok(());
-    }
     Err(Failure::failed(format!(
-        "the instance has stopped reporting progress: see its log, and {} for the outcome",
+        "the instance took the request, but reports no further progress: see its log, and {} for \
+         the outcome",
         result.display()
     )))
 }

@@ -28,7 +28,11 @@ pub(crate) struct Schedule {
 #[derive(Subcommand)]
 enum Action {
     /// Start no further due time; a run in progress finishes
-    Pause(Target),
+    Pause {
+        /// Path of the schedule
+        #[arg(value_parser = path)]
+        path: Path,
+    },
     /// Continue after a pause, and skip the times within it
     Resume {
         /// Path of the schedule
@@ -40,30 +44,21 @@ enum Action {
     },
     /// Run the job once, as soon as no other run is in progress, even during a pause
     Run {
-        #[command(flatten)]
-        target: Target,
+        /// Path of the schedule
+        #[arg(value_parser = path)]
+        path: Path,
         /// Run it for this past time in UTC, such as 2026-01-15T01:30:00Z, instead of for now
         #[arg(long, value_name = "TIME", value_parser = time)]
         due: Option<SystemTime>,
     },
 }
 
-#[derive(Args)]
-struct Target {
-    /// Path of the schedule
-    #[arg(value_parser = path)]
-    path: Path,
-    /// Proceed even if a candidate may ignore the command, as one of release 0.4 does
-    #[arg(long)]
-    force: bool,
-}
-
 impl Schedule {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         // The path belongs either to the action or, without one, to the command itself.
         let path = match (&self.action, &self.path) {
-            (Some(Action::Pause(target) | Action::Run { target, .. }), None) => &target.path,
-            (Some(Action::Resume { path, .. }), None) | (None, Some(path)) => path,
+            (Some(action), None) => action.path(),
+            (None, Some(path)) => path,
             _ => return Err(Failure::usage("the path must follow `pause`, `resume` or `run`")),
         };
         let mut fleet = Fleet::new(cluster, cluster.client()?);
@@ -76,8 +71,8 @@ impl Schedule {
             )));
         };
         let Some(action) = &self.action else { return show(job, &survey, cluster) };
-        if let Action::Pause(target) | Action::Run { target, .. } = action {
-            target.check(job, &survey)?;
+        if job.holders.is_empty() && !matches!(action, Action::Resume { .. }) {
+            print::note("warning: no instance runs this schedule; the next one obeys the command");
         }
         let service = Service::new(fleet.client.clone());
         let applied = action.apply(&service, path, state);
@@ -97,39 +92,12 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
     jobs::text::details(job, survey)
 }
 
-impl Target {
-    /// Fails if a candidate may ignore the command. Since release 0.5, an instance obeys these
-    /// commands, and also publishes its name in a znode, its *report*. A claim without a report
-    /// therefore suggests an older release. A *placeholder* only stands in for a claim that is
-    /// being evicted, so it is no candidate.
-    fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
-        let instances = &survey.instances;
-        if !self.force {
-            // A report that an ACL hides must not be mistaken for a missing one.
-            instances.require_readable(job.claims())?;
-        }
-        match job
-            .claims()
-            .find(|claim| instances.report_of(claim).is_none() && !claim.is_placeholder())
-        {
-            Some(claim) if !self.force => Err(Failure::failed(format!(
-                "the candidate {} has published no name, so it probably runs a release before 0.5, \
-                 which ignores this command: upgrade it, or pass --force",
-                instances.label_of(claim)
-            ))),
-            _ => {
-                if job.holders.is_empty() {
-                    print::note(
-                        "warning: no instance runs this schedule; the next one obeys the command",
-                    );
-                }
-                Ok(())
-            }
-        }
-    }
-}
-
 impl Action {
+    fn path(&self) -> &Path {
+        let (Self::Pause { path } | Self::Resume { path, .. } | Self::Run { path, .. }) = self;
+        path
+    }
+
     /// Returns whether anything has changed, and the end of a sentence about the schedule.
     fn apply(
         &self,
@@ -142,7 +110,7 @@ impl Action {
         let paths = SchedulePaths::of(path)?;
         let was_paused = state.paused_ms.is_some();
         let (has_changed, if_changed, if_unchanged) = match self {
-            Self::Pause(_) => {
+            Self::Pause { .. } => {
                 control.pause().wait()?;
                 (!was_paused, "is paused; a run that has started finishes", "was already paused")
             }
@@ -162,8 +130,7 @@ impl Action {
                 (true, RUNS, ALREADY_REQUESTED)
             }
             // The creation time of this znode becomes the run's due time, which therefore does not
-            // depend on the clock of the operator's machine. Instances of release 0.5 also
-            // understand this form of the request.
+            // depend on the clock of the operator's machine.
             Self::Run { due: None, .. } => {
                 let created = client.create(&paths.request, "", CreateMode::Persistent).wait();
                 (has_effect(created)?, RUNS, ALREADY_REQUESTED)

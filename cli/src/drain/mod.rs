@@ -65,7 +65,7 @@ impl Drain {
         if !self.force {
             self.check(&survey)?;
         }
-        let targets = self.targets(&survey)?;
+        let targets = self.targets(&survey);
         let markers = Placement::new(&fleet.client, name, &self.path, &survey).create(&targets)?;
         let start = Instant::now();
         let mut surveyor = Surveyor::new(self.path.clone());
@@ -121,9 +121,9 @@ impl Drain {
         if !is_known {
             survey.require_complete()?;
             return Err(Failure::failed(format!(
-                "no running instance is named {name:?}: `quorate jobs` shows the names. Those of \
-                 release 0.4, ZooKeeper clients and those that may not write to /quorate/sessions \
-                 have none. --force drains an instance that starts later"
+                "no running instance is named {name:?}: `quorate jobs` shows the names. ZooKeeper \
+                 clients and instances that may not write to /quorate/sessions have none. --force \
+                 drains an instance that starts later"
             )));
         }
         // An owner without a report counts as available: it has no name by which it could be
@@ -157,19 +157,11 @@ impl Drain {
 
     /// Returns the jobs that need a marker: those in which the instance has a claim or, if there
     /// are none, those for which it may contend later.
-    fn targets<'a>(&'a self, survey: &'a Survey) -> Result<Vec<Target<'a>>, Failure> {
+    fn targets<'a>(&'a self, survey: &'a Survey) -> Vec<Target<'a>> {
         let movable = || survey.jobs.iter().filter(|job| job.can_move());
         let mut targets = Vec::new();
         for job in movable() {
-            let reports = job.claims().filter_map(|claim| survey.instances.report_of(claim));
-            let own: Vec<_> = reports.filter(|report| report.name == self.name).collect();
-            // Release 0.5 obeys only markers below `/quorate/drained`.
-            if own.iter().any(|report| report.version.starts_with("0.5.")) {
-                self.check_release_0_5(job, survey)?;
-                targets.push(Target::Release05(&job.path));
-            }
-            // Several instances may share the name, so a job can need both kinds of marker.
-            if own.iter().any(|report| !report.version.starts_with("0.5.")) {
+            if job.claims().any(|claim| self.owns(claim, survey)) {
                 targets.push(Target::Current(&job.path));
             }
         }
@@ -182,20 +174,7 @@ impl Drain {
                 targets.push(Target::Possible(&self.path));
             }
         }
-        Ok(targets)
-    }
-
-    /// Fails if the only marker that release 0.5 knows, which drains an instance of all its jobs,
-    /// would cover jobs outside the path or hidden ones.
-    fn check_release_0_5(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
-        if self.force || (self.path.is_root() && survey.hidden.count == 0) {
-            return Ok(());
-        }
-        Err(Failure::failed(format!(
-            "{} contends for {} with release 0.5, which can only be drained of all its jobs, \
-             including any that you have not selected or may not read: upgrade it, or pass --force",
-            self.name, job.path
-        )))
+        targets
     }
 
     /// Returns the jobs that can move, and in which the instance still has a claim. A waiting claim

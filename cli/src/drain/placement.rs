@@ -22,9 +22,6 @@ use crate::{
 pub(super) enum Target<'a> {
     /// The instance contends for it.
     Current(&'a Path),
-    /// The instance contends for it with release 0.5, which obeys every marker below
-    /// `/quorate/drained`, and no other.
-    Release05(&'a Path),
     /// The instance may contend for it later. It is left out if the caller may not drain it.
     Possible(&'a Path),
 }
@@ -89,12 +86,6 @@ impl<'a> Placement<'a> {
                 Target::Current(job) => {
                     let scope = self.widest_scope(job)?;
                     scopes.insert(scope.ok_or_else(|| self.denial(job))?);
-                }
-                Target::Release05(job) if self.refused.contains(&DrainScope::Open) => {
-                    return Err(self.denial(job));
-                }
-                Target::Release05(_) => {
-                    scopes.insert(DrainScope::Open);
                 }
                 Target::Possible(job) => scopes.extend(self.widest_scope(job)?),
             }

@@ -6,8 +6,6 @@ pub(crate) mod server;
 pub(crate) mod zoo_cfg;
 mod zookeeper_metrics;
 
-use std::ffi::OsString;
-
 use clap::Args;
 
 use crate::{cluster::Cluster, console, failure::Failure};
@@ -28,14 +26,11 @@ pub(crate) struct Serve {
     #[arg(long, env = "QUORATE_IGNORE_SETTING", value_name = "KEY,..", value_delimiter = ',')]
     #[arg(help_heading = "Security")]
     ignore_setting: Vec<String>,
-    /// Options after `--`, where release 0.2 has accepted them too.
-    #[arg(last = true, hide = true)]
-    pub(crate) after_separator: Vec<OsString>,
 }
 
 impl Serve {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
-        let Self { mut options, mut http, ignore_setting, .. } = self;
+        let Self { mut options, mut http, ignore_setting } = self;
         let stop = server::process::prepare().map_err(Failure::failed)?;
         if let Some(file) = &cluster.config {
             let cfg = ZooCfg::read(file, &ignore_setting, options)?;

@@ -119,8 +119,8 @@ fn latest(znodes: &[FailureZnode]) -> &FailureZnode {
     znodes.iter().max_by_key(|znode| znode.stat.mzxid).expect("a recipe is listed for a znode")
 }
 
-/// Returns the failures in the reports of sessions. They are the only trace if the instance runs
-/// release 0.5, or if a quota or an ACL has refused the znode.
+/// Returns the failures in the reports of sessions. They are the only trace if a quota or an ACL
+/// has refused the znode.
 fn from_reports(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
     let recorded = instances.recent_failures(now_ms);
     let describe = |job: &Job| {

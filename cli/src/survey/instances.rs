@@ -57,7 +57,7 @@ impl Instances {
     }
 
     /// Returns whether an ACL hides the report that `session` may have.
-    pub(crate) fn is_hidden(&self, session: SessionId) -> bool {
+    fn is_hidden(&self, session: SessionId) -> bool {
         self.are_all_hidden || self.hidden.contains(&session.to_string())
     }
 
@@ -171,8 +171,8 @@ impl Instances {
             return;
         }
         // `held` has no age for this claim, so it has either never waited or was just granted. A
-        // truncated report, or one of release 0.5, does not tell which, so the age stays inexact.
-        if report.is_truncated || report.version.starts_with("0.5.") {
+        // truncated report does not tell which, so the age stays inexact.
+        if report.is_truncated {
             return;
         }
         // At a path where the service has waited (`contended`), a claim without an age was granted

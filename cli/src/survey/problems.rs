@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::service::{ScheduleOutcome, operating::RunOutcome};
 
-use super::{Claim, Instances, Job, Kind, REPORT_DELAY, ScheduleState, failures::Failing};
+use super::{Claim, Instances, Job, Kind, ScheduleState, failures::Failing};
 use crate::format;
 
 pub(crate) struct Problem {
@@ -34,8 +34,6 @@ pub(crate) enum ProblemKind {
     Lost,
     /// The job, or the last run of a schedule, has failed.
     Failed,
-    /// A schedule is paused, but has a candidate of a release that would ignore the pause.
-    Unpausable,
     Paused,
 }
 
@@ -53,7 +51,6 @@ impl ProblemKind {
             Self::Overdue => "overdue",
             Self::Lost => "lost",
             Self::Failed => "failed",
-            Self::Unpausable => "unpausable",
             Self::Paused => "paused",
         }
     }
@@ -80,9 +77,6 @@ pub(super) fn find(
     problems.extend(loss(schedule).map(|detail| Problem::new(ProblemKind::Lost, detail)));
     problems.extend(failed_run(schedule, now_ms));
     if let Some(since) = schedule.paused_ms {
-        if let Some(detail) = ignored_pause(job, instances, now_ms) {
-            problems.push(Problem::new(ProblemKind::Unpausable, detail));
-        }
         problems.push(Problem::new(ProblemKind::Paused, format!("since {}", format::time(since))));
     }
     problems
@@ -142,23 +136,6 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
     let delay = Duration::from_millis(now_ms.saturating_sub(*due));
     let is_late = delay >= OVERDUE_MIN && schedule.paused_ms.is_none();
     is_late.then(|| format!("by {}", format::duration(delay)))
-}
-
-/// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor the
-/// reports that name instances, so a missing report is the evidence.
-fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
-    // A missing report proves nothing if an ACL hides it, if the claim only stands in for one that
-    // is being evicted, or if the claim is so new that the report may still come.
-    let is_nameless = |claim: &&Claim| {
-        instances.report_of(claim).is_none()
-            && claim.session.is_some_and(|session| !instances.is_hidden(session))
-            && !claim.is_placeholder()
-            && claim.age(now_ms).is_none_or(|age| age >= REPORT_DELAY)
-    };
-    let candidate = instances.label_of(job.claims().find(is_nameless)?);
-    Some(format!(
-        "while {candidate} is a candidate: it has no name, as in release 0.4, which ignores a pause"
-    ))
 }
 
 /// Describes the newest due times that were lost, unless a pause has skipped them or a time at

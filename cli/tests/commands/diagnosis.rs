@@ -61,7 +61,7 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
     session.create(&record, "", CreateMode::Ephemeral).wait().unwrap();
     // The line `contended` names a lock for which the service has waited, by a checksum of its
     // path. `held` has the czxid of a claim and the time since its grant. `truncated` means that
-    // the record omits lines. Release 0.5 wrote none of these three kinds of line.
+    // the record omits lines.
     let contended = format!("contended {}\n", RecentFailure::checksum_of(&path("/lock")));
     let held = format!("{contended}held {} 0\n", holder()["czxid"].as_str().unwrap());
     // Each case is the further lines of the holder's record, whether `jobs` then knows when the
@@ -73,7 +73,6 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
         (&contended, false, true),
         (&held, true, false),
         (&format!("{contended}truncated\n"), false, false),
-        ("version 0.5.0\n", false, false),
     ] {
         let data = format!("quorate:session\nname web\nttl 1000\n{lines}");
         session.set(&record, data, None).wait().unwrap();

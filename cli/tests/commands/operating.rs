@@ -1,9 +1,8 @@
 //! The commands that show and control jobs (`jobs`, `drain`, `evict` and `schedule`), on holders
 //! without a name and under ACLs. tests/operating covers the ordinary cases.
 //!
-//! A bare session publishes no report, so the tests use one in place of a ZooKeeper client or an
-//! earlier release. The data `quorate:schedule` and a child `last` of 8 bytes make a znode look
-//! like a schedule.
+//! A bare session publishes no report, so the tests use one in place of a ZooKeeper client. The
+//! data `quorate:schedule` and a child `last` of 8 bytes make a znode look like a schedule.
 
 use std::{
     process::{Command, Output},
@@ -162,7 +161,7 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
 }
 
 #[test]
-fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
+fn a_schedule_with_an_unnamed_candidate_takes_commands_and_acls_hide_jobs() {
     let cluster = Operated::start();
     let service = cluster.member.service().clone();
     let hourly = Schedule::every(Duration::from_secs(3_600));
@@ -171,31 +170,19 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
         cluster.json(&["jobs"]).first().is_some_and(|job| job["holders"][0]["name"].is_string())
     });
     let session = cluster.member.client().open_session(wait::NEVER).wait().expect("there is room");
-    // A candidate without a record may be of release 0.4, which ignores a pause. `--force`
-    // overrides the refusal that this causes.
-    let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler old");
+    let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler v6-1-2");
     wait::until("the candidate", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
-    assert_exit(&cluster.run(&["schedule", "pause", "/hidden/job"]), 1, "ignores this command");
-    assert_eq!(cluster.json(&["schedule", "/hidden/job"])[0]["paused"], false);
     assert_eq!(cluster.json(&["schedule", "resume", "/hidden/job"])[0]["changed"], false);
-
-    // `--force` leads to the state after a rollback: the schedule is paused, but that candidate
-    // would run it. The problem `unpausable` reports this.
-    cluster.json(&["schedule", "pause", "/hidden/job", "--force"]);
-    wait::until("the problem", || {
-        cluster.json(&["jobs"])[0]["problems"][0]["problem"] == "unpausable"
-    });
+    assert_eq!(cluster.json(&["schedule", "pause", "/hidden/job"])[0]["changed"], true);
+    assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
     session.close().wait().expect("it is open");
-    assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
 
-    // A candidate whose record is hidden may well have a name, so it does not count as unpausable.
+    // Of these commands, only those that select an instance need the names.
     cluster.restrict("/quorate/sessions", Rights::CREATE | Rights::WRITE);
-    assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
     cluster.restrict("/", Rights::READ);
-    for command in
-        [&["schedule", "run", "/hidden/job"][..], &["evict", "/hidden/job"], &["drain", "a"]]
-    {
-        assert_exit(&cluster.run(command), 1, "require permission 'r' on /quorate/sessions");
+    assert_eq!(cluster.json(&["schedule", "run", "/hidden/job"])[0]["changed"], true);
+    for command in [["evict", "/hidden/job"], ["drain", "a"]] {
+        assert_exit(&cluster.run(&command), 1, "require permission 'r' on /quorate/sessions");
     }
 
     cluster.restrict("/hidden", Rights::ADMIN);
@@ -232,7 +219,7 @@ fn a_lost_time_is_a_problem_until_it_is_run_again() {
     let table = String::from_utf8(cluster.run(&["schedule", "/job"]).stdout).expect("it is text");
     assert!(table.contains(&format!("{times}  missed")), "{table}");
 
-    let run = |due| cluster.run(&["schedule", "run", "/job", "--force", "--due", due]);
+    let run = |due| cluster.run(&["schedule", "run", "/job", "--due", due]);
     assert_exit(&run("2026-01-15 01:30:00"), 2, "must be in UTC");
     assert_exit(&run("2999-01-15T01:30:00Z"), 1, "not after now");
     let outcomes = || cluster.json(&["schedule", "/job"])[0]["outcomes"].clone();
@@ -249,9 +236,7 @@ fn a_lost_time_is_a_problem_until_it_is_run_again() {
     for (command, is_paused) in [("pause", true), ("resume", false)] {
         // Repeating a command changes nothing.
         for has_changed in [true, false] {
-            let mut arguments = vec!["schedule", command, "/job"];
-            arguments.extend(is_paused.then_some("--force"));
-            assert_eq!(cluster.json(&arguments)[0]["changed"], has_changed);
+            assert_eq!(cluster.json(&["schedule", command, "/job"])[0]["changed"], has_changed);
             assert_eq!(cluster.json(&["schedule", "/job"])[0]["paused"], is_paused);
         }
     }
@@ -304,29 +289,11 @@ fn odd_znodes_and_acls_do_not_defeat_the_commands() {
 }
 
 #[test]
-fn the_marker_of_release_0_5_serves_open_jobs_and_instances_of_that_release() {
+fn a_drain_without_acls_has_one_marker_for_all_jobs() {
     let cluster = Operated::start();
-    let client = cluster.member.client();
-    // Drains an instance, and returns the markers that this has written. Release 0.5 reads only the
-    // one below `/quorate/drained`, which covers all jobs of the instance. `--force` allows a name
-    // that no instance has, and `--wait 0` returns without waiting for the jobs to move.
-    let markers = |arguments: &[&str]| {
-        let arguments = [&["drain", "--force", "--wait", "0"], arguments].concat();
-        cluster.json(&arguments)[0]["markers"].clone()
-    };
-    assert_eq!(markers(&["new"]), serde_json::json!(["/quorate/drained/new"]));
-
-    let session = client.open_session(wait::NEVER).wait().expect("there is room");
-    let _leader = session.campaign(&path("/app/job"), "").wait().expect("it is alone");
-    cluster.member.put("/quorate/sessions", "").wait().expect("it is open");
-    let record = path(&format!("/quorate/sessions/{}", session.id()));
-    let data = "quorate:session\nname old\nversion 0.5.0\nttl 10000\n";
-    session.create(&record, data, CreateMode::Ephemeral).wait().expect("it is open");
-    let other = client.open_session(wait::NEVER).wait().expect("there is room");
-    let _waiter = other.campaign(&path("/app/job"), "");
-    wait::until("the waiter", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
-    assert_exit(&cluster.run(&["drain", "old", "/app"]), 1, "can only be drained of all its jobs");
-    assert_eq!(markers(&["old", "/app"]), serde_json::json!(["/quorate/drained/old"]));
-    assert_eq!(cluster.json(&["undrain", "old"])[0]["was_drained"], true);
-    assert_eq!(cluster.json(&["undrain", "old"])[0]["was_drained"], false);
+    // `--force` allows a name that no instance has.
+    let drain = &cluster.json(&["drain", "--force", "web"])[0];
+    assert_eq!(drain["markers"], serde_json::json!(["/quorate/drained/web"]));
+    assert_eq!(cluster.json(&["undrain", "web"])[0]["was_drained"], true);
+    assert_eq!(cluster.json(&["undrain", "web"])[0]["was_drained"], false);
 }

@@ -68,6 +68,6 @@ fn an_empty_variable_never_turns_a_protection_off() {
         CERTIFICATE KEY AUTHORITIES MEMBER_TLS NEVER_FOUND";
     for name in names.split(' ').map(|name| format!("QUORATE_{name}")) {
         let output = quorate().arg("serve").env(&name, "").output();
-        assert_exit(&output.expect("it runs"), 1, &format!("{name} is empty"));
+        assert_exit(&output.expect("it runs"), 2, &format!("{name} is empty"));
     }
 }

@@ -33,8 +33,8 @@ impl Options {
                 SecurePort::new(addresses, load(name)?)
             }
             None if !is_unified => return Ok(None),
-            // There is only the unified port. A failure is only a warning, because earlier releases
-            // start with such a zoo.cfg and serve the plaintext clients.
+            // There is only the unified port. A failure is only a warning, because that port can
+            // still serve the plaintext clients.
             None => match load("client.portUnification") {
                 Ok(certificates) => SecurePort::new([], certificates),
                 Err(why) => {
@@ -105,9 +105,8 @@ impl Options {
         if self.certificate.is_some() || self.key.is_some() {
             return load("TLS between servers").map(Some);
         }
-        // Release 0.2 uses a key store in PEM format between members, regardless of `sslQuorum`.
-        // That has worked only with the member name in the certificate, so such a store still turns
-        // TLS on, and an upgraded server can talk to those of that release.
+        // A key store in PEM format turns TLS between members on, regardless of `sslQuorum`, if its
+        // certificate has the member name. Such a certificate was issued for that purpose.
         let is_pem =
             files.key_store.as_ref().is_some_and(|path| path.extension() == Some("pem".as_ref()));
         if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {

@@ -179,7 +179,7 @@ fn stderr(output: &Output) -> String {
 #[test]
 fn errors_name_the_flag_the_variable_or_the_key() {
     let flag = quorate().args(["serve", "--tick-ms", "soon"]).output().unwrap();
-    assert!(flag.status.code() == Some(1) && stderr(&flag).contains("--tick-ms takes"), "{flag:?}");
+    assert!(flag.status.code() == Some(2) && stderr(&flag).contains("--tick-ms takes"), "{flag:?}");
     let variable = quorate().arg("serve").env("QUORATE_TICK_MS", "soon").output().unwrap();
     assert!(stderr(&variable).contains("QUORATE_TICK_MS takes"), "{variable:?}");
     let mut servers = Servers::new();
@@ -187,9 +187,6 @@ fn errors_name_the_flag_the_variable_or_the_key() {
     // The server has no SASL, and refuses to start with a restriction that it cannot enforce.
     let log = servers.refused(1, "sessionRequireClientSASLAuth=true");
     assert!(log.contains("--ignore-setting sessionRequireClientSASLAuth"), "{log}");
-    // `serve` also accepts its options after `--`, for compatibility with release 0.2.
-    let help = quorate().args(["serve", "--", "--help"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&help.stdout).contains("Minimum session timeout"), "{help:?}");
 }
 
 #[test]

@@ -28,9 +28,6 @@ pub(crate) struct Supervise {
     /// Time that the remaining processes have to exit after the command or the holder has exited
     #[arg(long)]
     grace_ms: u64,
-    /// No effect; a holder of release 0.4 passes it if the program was replaced while it ran
-    #[arg(long = "share-group")]
-    _share_group: bool,
     /// Tell the holder the process group of the command
     #[arg(long)]
     report_group: bool,
@@ -68,7 +65,6 @@ impl Supervise {
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         command.process_group(0);
         let pid = Pid::from_child(&command.stdin(stdin).spawn()?);
-        // A holder of release 0.4 does not ask for this message, and would take it for the outcome.
         // A failure to send is ignored, because the holder may be gone.
         if self.report_group {
             let _ = channel.send(Message::Started(pid));
