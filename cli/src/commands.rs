@@ -8,7 +8,7 @@ use clap::Subcommand;
 use crate::{
     acl, backup, clients, cluster::Cluster, completions, drain, du, evict, failure::Failure,
     health, inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree,
-    ui, watch,
+    ui, upgrade, watch,
 };
 
 #[derive(Subcommand)]
@@ -37,6 +37,8 @@ pub(crate) enum Command {
     Members(members::Members),
     /// Make another voter the leader of the cluster
     TransferLeader(members::TransferLeader),
+    /// Put the rules of the members' new release in force, which ends the chance of a rollback
+    FinishUpgrade(upgrade::FinishUpgrade),
     /// Print the value of a znode
     Get(tree::Get),
     /// Set the value of a znode, creating it if it does not exist
@@ -78,6 +80,7 @@ impl Command {
             Self::Schedule(command) => command.run(cluster)?,
             Self::Members(command) => command.run(cluster)?,
             Self::TransferLeader(command) => command.run(cluster)?,
+            Self::FinishUpgrade(command) => command.run(cluster)?,
             Self::Get(command) => command.run(cluster)?,
             Self::Set(command) => command.run(cluster)?,
             Self::Ls(command) => command.run(cluster)?,

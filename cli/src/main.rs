@@ -38,6 +38,7 @@ mod status;
 mod survey;
 mod tree;
 mod ui;
+mod upgrade;
 mod watch;
 
 use std::process::ExitCode;

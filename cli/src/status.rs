@@ -17,7 +17,8 @@ use quorate::{
 use serde_json::json;
 
 use crate::{
-    cluster::Cluster, elections, failure::Failure, fleet::Fleet, member_names::MemberNames, print,
+    cluster::Cluster, elections, failure::Failure, fleet::Fleet, format, member_names::MemberNames,
+    print, upgrade,
 };
 
 #[derive(Args)]
@@ -58,6 +59,7 @@ impl Status {
                 "configured": status.configured.iter().map(|id| id.as_u64()).collect::<Vec<_>>(),
                 "configured_text": configured,
                 "release": status.release.to_string(),
+                "upgrade": status.upgrade.as_ref().map(upgrade::to_json),
                 "recover_after_seconds": status.recover_after.map(|wait| wait.as_secs()),
                 "members": status.members.len(),
                 "voters": voters,
@@ -101,6 +103,13 @@ impl Status {
             ("disk", format!("log {} bytes, snapshots {}", disk.log_bytes, disk.snapshot_bytes)),
         ] {
             print::say(&format!("{name:<12}{value}"))?;
+        }
+        if let Some(upgrade) = &status.upgrade {
+            let cause = match upgrade.held_back_by.len() {
+                0 => "after the upgrade delay or `quorate finish-upgrade`".to_owned(),
+                count => format!("held back by {}", format::count(count, "member")),
+            };
+            print::say(&format!("{:<12}to {}, {cause}", "upgrade", upgrade.to))?;
         }
         if voters == 1 {
             print::say(&format!("{:<12}{SOLE_VOTER}", "redundancy"))?;

@@ -31,6 +31,7 @@ mod server;
 mod shared_locks;
 #[cfg(target_os = "linux")]
 mod terminal;
+mod upgrade;
 
 use std::{
     fs,
