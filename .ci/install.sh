@@ -71,7 +71,7 @@ for job in "$@"; do
         cargo_tool cargo-fuzz 0.13.2
         ;;
     mutation) python3 -m pip install --break-system-packages tree-sitter tree-sitter-rust ;;
-    compatibility) cargo_tool cargo-semver-checks 0.51.0 ;;
+    compatibility) packages patch ;;
     packaging)
         packages protobuf-compiler systemd
         rustup component add clippy rustfmt

@@ -1,51 +1,14 @@
-# Sourced at the root of the repository by the checks against an earlier release. `$1` is that
-# release. Sets `$release`, its `$commit`, `$tree` (this checkout), `$newest_rules` (those of this
-# tree, such as 0.4) and `$target` (Cargo's target directory).
+# Sourced at the root of the repository by the checks against the previous release. Sets `$release`,
+# its `$commit`, `$tree` (this checkout), `$newest_rules` (those of this tree) and `$target` (Cargo's
+# target directory).
 #
 # The checks build in the usual target directory, with the lock file and the profiles of this tree,
 # so they reuse the builds of the other steps.
 
-release=${1:-}
-# `packages` are the other members of the workspace of that release.
-case $release in
-    0.1)
-        commit=21f3fc1ae5226c484588f31f08b9289300122250
-        packages=()
-        ;;
-    0.2)
-        commit=eba4ec5d8d3dca9a7678ac89b302647e70080053
-        packages=(cli examples/service tests/zookeeper)
-        ;;
-    0.3)
-        commit=da81dbd0f1c53f0c2f23b4caae65532c7fe9ccf6
-        packages=(cli examples/embedding examples/service testkit tests/zookeeper)
-        ;;
-    0.4)
-        commit=a23e1e93b00930937315f46b052c89348cc3a259
-        # tools/quickstart only compiles one of the examples again.
-        packages=(cli examples/embedding examples/service testkit tests/zookeeper)
-        ;;
-    0.5)
-        commit=4dbdbaba358ca0273f42a00d8b3cb05c32581318
-        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
-        ;;
-    0.6)
-        commit=af77d4ed855c447e304f3ad8b908a03ac51ed1c8
-        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
-        ;;
-    0.7)
-        commit=402207fca7fb1e92bac2d1b49b79331d68c3e993
-        packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
-        ;;
-    0.8)
-        commit=894ea116a76b58de66063e15810203d9ed7de7c7
-        packages=(cli examples/embedding testkit tests tests/programs/service tests/zookeeper)
-        ;;
-    *)
-        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7 or 0.8" >&2
-        exit 2
-        ;;
-esac
+release=0.9
+commit=3f77aaebfc8315e6828953e3d24baac6a2ad5034
+# The other members of the workspace of that release.
+packages=(cli examples/embedding testkit tests tests/programs/service tests/zookeeper)
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
     echo "missing: the commit of release $release, $commit" >&2
     echo "install: a clone with its whole history (git fetch --unshallow)" >&2
@@ -63,11 +26,6 @@ export CARGO_TARGET_DIR=$target
 # As in .ci/run, so that its build of this tree is reused.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
-# since RELEASE: succeeds if `$release` is that release or a later one.
-since() {
-    printf '%s\n' "$1" "$release" | sort --version-sort --check=quiet
-}
-
 # export_release DIR: replaces DIR by the tree of the release, without its workspace and profiles.
 # Adds the package `shared-features`, which the caller must make a member of the workspace.
 export_release() {
@@ -78,10 +36,6 @@ export_release() {
     rm "$dir/Cargo.lock"
     git show "$commit:Cargo.toml" |
         awk '/^\[/ { skip = /^\[(profile\.|workspace\])/ } !skip' >"$dir/Cargo.toml"
-    # The checks do not need this feature, which would compile raft and the library again.
-    if [ "$release" = 0.2 ]; then
-        edit 's|, "slog/release_max_level_debug"||' "$dir/Cargo.toml"
-    fi
 
     mkdir "$dir/shared-features"
     touch -r "$dir/README.md" "$dir/shared-features/lib.rs"

@@ -1,7 +1,7 @@
 """Prints the manifest of a package that enables every feature that this tree enables.
 
 Cargo compiles a dependency, and everything above it, once for each set of its features. With this
-package among its members, the workspace of an earlier release selects the same features as this
+package among its members, the workspace of the previous release selects the same features as this
 tree, and so reuses its build. The package itself has no code.
 
 Reads the output of `cargo metadata --no-deps` from standard input.

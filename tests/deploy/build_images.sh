@@ -3,14 +3,12 @@
 #
 #   orders          anchors/examples/orders
 #   orders-testbed  the same service, which also prints the claims that it holds
-#   orders-0_6      the example of release 0.6, with the libraries of that release
-#   orders-0_7      the same for release 0.7
-#   orders-0_8      the testbed of release 0.8
+#   orders-released the testbed of the previous release, with the libraries of that release
 #   orders-manual   a copy of the example whose leader ends if the file /broken exists
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . .ci/cargo.sh
-. .ci/release.sh 0.6
+. .ci/release.sh
 
 # build CRATE EXAMPLE
 build() {
@@ -37,7 +35,7 @@ build anchors orders-testbed
 
 copies=$target/anchored-images
 rm -rf "$copies"
-mkdir -p "$copies"/{manual,0.6,0.7,0.8}
+mkdir -p "$copies"/{manual,released}
 
 cp -rp anchors/{src,examples} "$copies/manual"
 program=$copies/manual/examples/orders-manual
@@ -46,17 +44,7 @@ edit '/^async fn dispatch/,/^}/s|while |while !std::path::Path::new("/broken").e
     "$program/app.rs"
 build_copy "$copies/manual" orders-manual "$tree"
 
-git archive "$commit" | tar -x -C "$copies/0.6"
-cp -p "$copies"/0.6/anchors/examples/{orders,orders-0_6}.rs
-build_copy "$copies/0.6/anchors" orders-0_6 ..
-
-. .ci/release.sh 0.7
-git archive "$commit" | tar -x -C "$copies/0.7"
-cp -rp "$copies"/0.7/anchors/examples/{orders,orders-0_7}
-build_copy "$copies/0.7/anchors" orders-0_7 ..
-
-. .ci/release.sh 0.8
-git archive "$commit" | tar -x -C "$copies/0.8"
-cp -rp "$copies"/0.8/anchors/examples/{orders,orders-0_8}
-mv "$copies"/0.8/anchors/examples/orders-0_8/{testbed,main}.rs
-build_copy "$copies/0.8/anchors" orders-0_8 ..
+git archive "$commit" | tar -x -C "$copies/released"
+cp -rp "$copies"/released/anchors/examples/{orders,orders-released}
+mv "$copies"/released/anchors/examples/orders-released/{testbed,main}.rs
+build_copy "$copies/released/anchors" orders-released ..

@@ -1,4 +1,4 @@
-"""Upgrades from the chart of 0.8, refused upgrades, and restarts by the liveness probe."""
+"""Upgrades from the previous release, refused upgrades, and restarts by the liveness probe."""
 
 import signal
 from collections.abc import Callable
@@ -6,15 +6,15 @@ from functools import partial
 
 from anchored_scenarios import no_failed_request
 from deployment import CHART, Deployment, released_chart
-from kubelet import RELEASED_IMAGES, Pod
+from kubelet import RELEASED_IMAGE, Pod
 from recovery_scenarios import RECOVER_AFTER_SECONDS
 
 
 def upgrade_of_chart(service: Deployment, uses_helm: bool, lease: str = "") -> None:
-    """The chart is upgraded with the same values, and then the program. No request fails."""
+    """The chart is upgraded, and then the program, which is also rolled back. No request fails."""
     deploy = service.helm_install if uses_helm else service.apply
-    service.chart = released_chart("0.8", service.logs)
-    service.set_image(RELEASED_IMAGES["0.8"])
+    service.chart = released_chart(service.logs)
+    service.set_image(RELEASED_IMAGE)
     if lease:
         use_lease(service, lease)
     service.start_traffic()
@@ -23,7 +23,14 @@ def upgrade_of_chart(service: Deployment, uses_helm: bool, lease: str = "") -> N
     before = identities(service)
 
     service.chart = CHART
-    for image in RELEASED_IMAGES["0.8"], "orders:1":
+    # The chart alone need not replace the pods.
+    with no_failed_request(service):
+        deploy(3)
+        service.settle()
+    rules = service.status(service.raft_leader())["release"]
+
+    # The last rollout shows that the upgrade can be repeated after a rollback.
+    for image in "orders:1", RELEASED_IMAGE, "orders:1":
         old = set(service.pods())
         service.set_image(image)
         with no_failed_request(service):
@@ -31,11 +38,10 @@ def upgrade_of_chart(service: Deployment, uses_helm: bool, lease: str = "") -> N
             service.until("a new pod", lambda old=old: set(service.pods()) - old)
             expect_all_selected(service)
             service.settle()
-        assert old.isdisjoint(service.pods()), "the upgrade has not replaced the pods"
+        assert old.isdisjoint(service.pods()), "the rollout has not replaced the pods"
+        assert service.status(service.raft_leader())["release"] == rules
     assert before <= identities(service), f"replaced or deleted: {before - identities(service)}"
-    # The default of this option differs between the charts.
-    warnings = [line for line in service.warnings() if "`outlast_anchor_outage` is" not in line]
-    service.unexpected_warnings.update(warnings)
+    service.expect_no_warning()
 
 
 def refused_lease(service: Deployment, before: str, after: str) -> None:

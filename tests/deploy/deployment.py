@@ -71,8 +71,8 @@ class Deployment:
         self.set_image("orders:1")
 
     def load(self, manifest: str) -> None:
-        """Selects a fixed manifest in place of the chart, and enables its secret."""
-        self.manifest = manifest.replace("# - { name: SECRET_FILE", "- { name: SECRET_FILE")
+        """Selects a fixed manifest in place of the chart."""
+        self.manifest = manifest
 
     def edit(self, pattern: str, replacement: str) -> None:
         """Changes the fixed manifest, without applying it."""
@@ -301,11 +301,11 @@ class Deployment:
             log.write(f"{datetime.now(timezone.utc):%FT%T.%fZ} {text}\n")
 
 
-def released_chart(release: str, directory: Path) -> Path:
-    """Unpacks the chart of an earlier release in `directory`, and returns its path."""
-    chart = directory / f"chart-{release}"
+def released_chart(directory: Path) -> Path:
+    """Unpacks the chart of the previous release in `directory`, and returns its path."""
+    chart = directory / "released-chart"
     chart.mkdir(exist_ok=True)
-    script = f'. .ci/release.sh {release} && git archive "$commit:docs/deploy/chart"'
+    script = '. .ci/release.sh && git archive "$commit:docs/deploy/chart"'
     archive = subprocess.check_output(["bash", "-c", script], cwd=MANIFEST.parents[2])
     subprocess.run(["tar", "--extract", "--directory", chart], input=archive, check=True)
     return chart

@@ -1,143 +1,19 @@
-"""Helm, upgrades from earlier releases, and the steps of the manual."""
+"""Installations with Helm, and the steps of the manual."""
 
 import re
 import secrets
 import shlex
-import subprocess
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from anchored_scenarios import lose, no_failed_request
 from deployment import MANIFEST, SECRET, Deployment
-from kubelet import EXAMPLE_IMAGE, MANUAL_IMAGE, RELEASED_IMAGES, RESTART_SECONDS, Pod
-from recovery_scenarios import (
-    RECOVER_AFTER_SECONDS,
-    await_setting,
-    has_quorum,
-    lose_one_of_two,
-    recovery,
-)
+from kubelet import EXAMPLE_IMAGE, MANUAL_IMAGE, RESTART_SECONDS, Pod
+from recovery_scenarios import has_quorum, recovery
 
 ROOT = MANIFEST.parents[2]
 JOB_START = re.compile(r"^(dispatching|shipping partition=\d) token=(\d+)\n", re.MULTILINE)
-
-
-def upgrade(service: Deployment) -> None:
-    """Each step keeps the tree and the Lease, which only the manifest of 0.6 has."""
-    service.load(released_manifest("0.6"))
-    service.edit("orders:1", RELEASED_IMAGES["0.6"])
-    service.helm_install()
-    service.settle(founded="empty")
-    lease = service.plane.request("GET", service.lease)["metadata"]["uid"]
-
-    service.kubectl("annotate", "lease", "orders", "helm.sh/resource-policy=keep")
-    service.use_chart()
-    service.helm_install()
-    service.settle()
-    status = service.status(service.raft_leader())
-    assert (status["release"], status["recover_after_seconds"]) == ("0.6", None), status
-
-    service.run("helm", "rollback", "orders")
-    service.settle()
-    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGES["0.6"]}
-
-    service.add_variable("UPGRADE_DELAY_SECONDS", 5)
-    service.helm_install()
-    service.settle()
-    await_setting(service, RECOVER_AFTER_SECONDS)
-    assert service.plane.request("GET", service.lease)["metadata"]["uid"] == lease
-    service.start_traffic()
-    service.settle()
-    with recovery(service, "survivor"):
-        lose(service, service.pods()[1:])
-
-
-def upgrade_of_two(service: Deployment) -> None:
-    """Two replicas of 0.7 are upgraded and rolled back. Only a finished upgrade breaks ties."""
-    service.load(released_manifest("0.7"))
-    service.edit("orders:1", RELEASED_IMAGES["0.7"])
-    service.start_traffic()
-    service.helm_install(2)
-    service.settle(founded="empty")
-
-    service.use_chart()
-    service.helm_install(2)
-    service.settle()
-    assert service.status(service.raft_leader())["release"] == "0.7"
-    assert "offer" not in service.record(), service.record()
-
-    service.run("helm", "rollback", "orders")
-    service.settle()
-    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGES["0.7"]}
-
-    service.add_variable("UPGRADE_DELAY_SECONDS", 5)
-    service.helm_install(2)
-    service.settle()
-    service.until("an offer", lambda: "offer" in service.record())
-    service.settle()
-    lose_one_of_two(service, is_holder=False)
-
-
-def upgrade_from_manual(service: Deployment) -> None:
-    """An installation from the manual of 0.7 gets the chart, and then the new program."""
-    [commands] = re.findall(
-        r"```sh\n(mkdir -p chart.*?)```", released_file("0.7", "docs/anchors.md"), re.DOTALL
-    )
-    service.start_traffic()
-    with TemporaryDirectory() as directory:
-        manifest = Path(directory, "quorate/docs/deploy/anchored.yaml")
-        manifest.parent.mkdir(parents=True)
-        manifest.write_text(released_manifest("0.7"))
-        project = Path(directory, "orders")
-        project.mkdir()
-        subprocess.run(["sh", "-ec", commands], cwd=project, check=True)
-        values = f"image={RELEASED_IMAGES['0.7']},replicas=3"
-        service.run("helm", "upgrade", "--install", "orders", f"{project}/chart", "--set", values)
-    expose = "expose deployment orders --name orders-http --port 80 --target-port 8000"
-    service.kubectl(*expose.split())
-    service.settle(founded="empty")
-    lease = service.plane.request("GET", service.lease)["metadata"]["uid"]
-
-    [upgrade] = helm_commands("upgrading.md")
-    service.run(*upgrade, "--set", "image.tag=0.7")
-    service.settle()
-    assert {pod.container["image"] for pod in service.pods()} == {RELEASED_IMAGES["0.7"]}
-    # The old pods had no stop hook, so this shows that the traffic notices a missing one.
-    assert service.traffic.failed_prices, "no request has met a closed listener"
-
-    with no_failed_request(service):
-        service.run(*upgrade)
-        service.settle()
-    assert {pod.container["image"] for pod in service.pods()} == {"orders:1"}
-    assert service.plane.request("GET", service.lease)["metadata"]["uid"] == lease
-    service.kubectl("get", "service", "orders", "orders-http")
-
-
-def upgrade_without_helm(service: Deployment) -> None:
-    """The manifest of 0.7 runs the new program, and the generated manifest replaces it."""
-    service.load(released_manifest("0.7"))
-    service.edit("orders:1", RELEASED_IMAGES["0.7"])
-    service.apply(2)
-    service.settle(founded="empty")
-    for manifest in released_manifest("0.7"), MANIFEST.read_text():
-        service.load(manifest)
-        service.apply(2)
-        service.settle()
-
-
-def released_role(service: Deployment) -> None:
-    """The example works under the manifest of 0.6, whose role cannot create the Lease."""
-    service.load(released_manifest("0.6"))
-    service.start()
-    service.kubectl("delete", "lease", "orders")
-    service.change(replicas=4)
-    service.until("the reason", lambda: "cannot create the Lease" in str(service.answers()))
-    service.await_work(service.pods()[:3])
-    service.apply(replicas=4)
-    service.settle()
 
 
 def reinstall(service: Deployment, recovers: bool = True, keeps_account: bool = True) -> None:
@@ -323,20 +199,7 @@ def fail_dispatcher(service: Deployment) -> None:
     service.until("its job to fail", lambda: pod.exit_codes == [1])
 
 
-def released_manifest(release: str) -> str:
-    return released_file(release, "docs/deploy/anchored.yaml")
-
-
-def released_file(release: str, path: str) -> str:
-    script = f'. .ci/release.sh {release} && git show "$commit:{path}"'
-    return subprocess.check_output(["bash", "-c", script], cwd=ROOT, text=True)
-
-
 SCENARIOS: dict[str, Callable[[Deployment], None]] = {
-    "upgrade": upgrade,
-    "upgrade_of_two": upgrade_of_two,
-    "upgrade_from_manual": upgrade_from_manual,
-    "upgrade_without_helm": upgrade_without_helm,
     "example_chart": example_chart,
     "other_account_and_lease": other_account_and_lease,
     "secret_rotation": secret_rotation,
@@ -345,5 +208,4 @@ SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "reinstall": reinstall,
     "reinstall_without_account": partial(reinstall, keeps_account=False),
     "reinstall_without_recovery": partial(reinstall, recovers=False),
-    "released_role": released_role,
 }

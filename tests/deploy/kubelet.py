@@ -32,14 +32,12 @@ HTTP_PORT = 8000
 PROBE_PORT = 8080
 MEMBER_PORT = 7001
 PORT_NAMES = {HTTP_PORT: "http", PROBE_PORT: "probes", MEMBER_PORT: "members"}
-RELEASED_IMAGES = {"0.6": "orders:0.6", "0.7": "orders:0.7", "0.8": "orders:0.8"}
+RELEASED_IMAGE = "orders:released"
 EXAMPLE_IMAGE = "orders:example"
 MANUAL_IMAGE = "orders:manual"
 # The programs of build_images.sh. Every other image is the program `service`.
 IMAGES = {
-    RELEASED_IMAGES["0.6"]: "orders-0_6",
-    RELEASED_IMAGES["0.7"]: "orders-0_7",
-    RELEASED_IMAGES["0.8"]: "orders-0_8",
+    RELEASED_IMAGE: "orders-released",
     EXAMPLE_IMAGE: "orders",
     MANUAL_IMAGE: "orders-manual",
 }

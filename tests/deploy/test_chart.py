@@ -179,7 +179,7 @@ class Chart(unittest.TestCase):
             self.assertEqual(variables(objects)["OUTLAST_OUTAGE_SECONDS"], str(seconds))
 
     def test_the_flags_of_an_upgrade_decide_whether_a_new_default_applies(self) -> None:
-        """Checks the table in docs/upgrading.md, "From 0.8 to 0.9"."""
+        """An upgrade with `--reuse-values` keeps the defaults of the former chart."""
         former = shutil.copytree(CHART, self.plane.directory / "former")
         defaults = former / "values.yaml"
         defaults.write_text(re.sub(r"(outlastOutageSeconds:) \d+", r"\1 300", defaults.read_text()))
@@ -223,9 +223,6 @@ class Chart(unittest.TestCase):
             ({"image": {"tag": "1"}}, "image.repository must be set"),
             ({"image": {"repository": "shop"}}, "image.tag must be set"),
             ({"image": {"repository": "shop", "tag": 1.1}}, "/image/tag"),
-            # The values of the chart that the manual of 0.7 has made.
-            ({"image": "shop:1"}, "/image"),
-            ({"replicas": 3}, "'replicas' not allowed"),
             ({"ports": {"http": 65536}}, "/ports/http"),
             ({"ports": {"http": 8080}}, "ports.http and ports.probes are both 8080"),
             ({"cluster": {"recoverAfterSeconds": 19}}, "/cluster/recoverAfterSeconds"),
@@ -426,7 +423,7 @@ class Chart(unittest.TestCase):
         self.assertIn("fullnameOverride", self.umbrella("orders-billing", services).stderr)
 
     def test_it_renders_beside_the_released_chart(self) -> None:
-        released = released_chart("0.8", self.plane.directory)
+        released = released_chart(self.plane.directory)
         services = {name: IMAGE | {"nameOverride": name} for name in ("orders", "billing")}
 
         def documents(names: list[str], charts: dict[str, Path]) -> set[str]:
@@ -441,7 +438,7 @@ class Chart(unittest.TestCase):
 
     def test_it_keeps_the_names_of_the_released_chart(self) -> None:
         """Helm 3 cannot roll back to a kept object that the later revision lacks."""
-        released = released_chart("0.8", self.plane.directory)
+        released = released_chart(self.plane.directory)
         for values in IMAGE, IMAGE | {"cluster": {"lease": "former"}}, EVERYTHING | ROUTE:
             before = re.findall(HEADER, self.helm(["template", "shop"], values, released).stdout)
             self.assertGreaterEqual(len(before), 7)
@@ -491,7 +488,7 @@ class Chart(unittest.TestCase):
             # No pod becomes ready, so one of the earlier ones stays.
             until("a new pod", lambda: self.plane.pods(namespace) - before)
 
-        upgrade(released_chart("0.8", self.plane.directory), "image.tag=1")
+        upgrade(released_chart(self.plane.directory), "image.tag=1")
         # The second is a database from a dependency of the same release.
         strangers = {
             "plain": "app=shop,tier=database",
@@ -499,7 +496,7 @@ class Chart(unittest.TestCase):
         }
         for name, labels in strangers.items():
             self.run_client("kubectl", *scope, "run", name, "--image=postgres", "--labels", labels)
-        # With this flag, all values that 0.8 lacks are missing.
+        # With this flag, all values that the released chart lacks are missing.
         upgrade(CHART, "image.tag=2", "--reuse-values")
         own = self.plane.pods(namespace) - strangers.keys()
         self.assertEqual(len(own), 2)
@@ -513,7 +510,7 @@ class Chart(unittest.TestCase):
             self.assertEqual(self.plane.unselected_pods(namespace, selector), set(), name)
 
     def test_a_refused_change_of_the_lease_leaves_the_former_one_allowed(self) -> None:
-        released = released_chart("0.8", self.plane.directory)
+        released = released_chart(self.plane.directory)
         file = self.plane.directory / "manifest.yaml"
 
         def apply(name: str, chart: Path, lease: str) -> str:

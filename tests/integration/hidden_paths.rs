@@ -1,7 +1,6 @@
 //! Uses each path of the API that is hidden from the documentation.
 //!
-//! These paths have `#[doc(hidden)]`, but programs may use them. The semver check does not see
-//! them, so this file must keep compiling.
+//! These paths have `#[doc(hidden)]`, but programs may use them, so this file must keep compiling.
 
 use std::any::TypeId;
 
@@ -118,8 +117,7 @@ fn hidden_paths_of_the_protocol_name_the_documented_types() {
     );
 }
 
-/// The fields and methods of these types are used by `examples/swarm` of each release, which
-/// `.ci/programs.sh` compiles.
+/// The fields and methods of these types are used by `examples/swarm` of earlier releases.
 #[cfg(feature = "sim")]
 const _: () = {
     use quorate::sim::{self, swarm};

@@ -1,5 +1,5 @@
-//! A remote client that `.ci/upgrade.sh` builds twice, against an earlier release and against this
-//! tree, and runs against members of both. It may only use the API of release 0.2.0.
+//! A remote client that `.ci/upgrade.sh` builds twice, from the previous release and from this
+//! tree, and runs against members of both.
 //!
 //! | command | effect |
 //! |---|---|

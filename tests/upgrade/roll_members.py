@@ -1,7 +1,9 @@
 """Replaces the members of a running cluster one by one, and back, while clients write and hold locks.
 
-roll_members.py OLD NEW: two builds of the example `member`. Ends with 0 if each write that was acknowledged took
-effect once and in order, no lock had two holders, and all members have the same state in the end.
+roll_members.py OLD_RULES NEW_RULES OLD_DIR NEW_DIR, with the arguments of roll_services.py. After the rollback, it
+upgrades the members again, and finishes the upgrade. Ends with 0 if each write that was acknowledged took effect once
+and in order, no lock had two holders, a member that is rolled back too late refuses to run and can be upgraded again,
+and all members have the same state in the end.
 """
 import re
 import socket
@@ -11,6 +13,8 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+
+from command import Command
 
 PATIENCE = 60
 
@@ -25,11 +29,12 @@ def addresses():
 class Member:
     """One process; `ask` waits for the answer to a line."""
 
-    def __init__(self, binary, number, places, folder):
+    def __init__(self, build, number, places, folder, stderr=None):
         peers = ",".join(f"{n}={place}" for n, place in enumerate(places, 1))
         options = ["--id", str(number), "--listen", places[number - 1], "--peers", peers]
         options += ["--data", f"{folder}/{number}"]
-        self.process = subprocess.Popen([binary, *options], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        command = [f"{build}/examples/member", *options]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, text=True)
         self.answers, self.last, self.changed = {}, 0, threading.Condition()
         threading.Thread(target=self.read, daemon=True).start()
 
@@ -53,7 +58,7 @@ class Member:
     def until_ok(self, line):
         """Asks again as long as the session is being opened, or nothing has happened.
 
-        Release 0.1.0 may lose the first command to a new leader. A lock whose outcome is unknown is given back.
+        A lock whose outcome is unknown is given back.
         """
         again = ("retryable", "unknown") if line.startswith("lock") else "retryable"
         end = time.monotonic() + PATIENCE
@@ -98,24 +103,41 @@ def check(member, done):
         raise SystemExit("two held one lock, or a token went back")
 
 
-def main(old: str, new: str, folder: str) -> None:
+def main(old_rules: str, new_rules: str, old: str, new: str, folder: str) -> None:
     places = addresses()
     members = {n: Member(old, n, places, folder) for n in (1, 2, 3)}
     done = []
     try:
         members[1].until_ok("create /log x")
-        for binary, name in ((new, "later"), (old, "earlier")):
+        command = Command(new, places)
+        for build, name in ((new, "upgraded"), (old, "restored"), (new, "final")):
             for number in (1, 2, 3):
                 others = [members[n] for n in members if n != number]
                 with ThreadPoolExecutor(len(others)) as pool:
                     workers = [pool.submit(work, other, f"{name}{number}{n}", 15) for n, other in enumerate(others)]
                     members[number].stop()
-                    members[number] = Member(binary, number, places, folder)
+                    members[number] = Member(build, number, places, folder)
                     for worker in workers:
                         done += worker.result()
                 done += work(members[number], f"{name}{number}own", 3)
                 check(members[number], done)
+                command.expect_rules(old_rules)
                 print(f"member {number} runs the {name} release; {len(done)} writes", flush=True)
+
+        command.expect_finish(old_rules, new_rules)
+        done += work(members[3], "finished", 3)
+        if new_rules != old_rules:
+            members[3].stop()
+            members[3] = Member(old, 3, places, folder, stderr=subprocess.PIPE)
+            code = members[3].process.wait(PATIENCE)
+            error = members[3].process.stderr.read()
+            if code == 0 or new_rules not in error:
+                raise SystemExit(f"a late rollback was not refused for the rules: {code}: {error}")
+            members[3] = Member(new, 3, places, folder)
+            done += work(members[3], "returned", 3)
+        check(members[3], done)
+        print(f"the upgrade to {new_rules} is finished; {len(done)} writes", flush=True)
+
         end = time.monotonic() + PATIENCE
         while len({it.until_ok("checksum") for it in members.values()}) > 1:
             if time.monotonic() > end:

@@ -2,14 +2,16 @@
 
 roll_services.py OLD_RULES NEW_RULES OLD_DIR NEW_DIR
 
-Each directory is the output of a Cargo build, with `service` and `examples/upgrade_client`. OLD_RULES and
-NEW_RULES are the newest rules of each build, such as 0.2. Exits with 0 if:
+Each directory is the output of a Cargo build, with `quorate`, `service` and `examples/upgrade_client`.
+OLD_RULES and NEW_RULES are the newest rules of each build, such as 0.9. Exits with 0 if:
 
 - the leader's job keeps counting, and no count is acknowledged twice;
-- both clients pass their checks on old members, on every mix, and on a new cluster with the new rules;
-- a lock, a watch and a follower of each client survive the upgrade and the rollback;
+- both clients pass their checks on old members, on every mix, and under the new rules;
+- a lock, a watch and a follower of each client survive the upgrade, the rollback and the end of the upgrade;
+- the old rules stay in force until `quorate finish-upgrade`, which names the old members while there are any;
 - in every mix, the other two members serve while one is killed, also if it was the Raft leader;
-- if the earlier release has the newest rules, it can take over a cluster that new members bootstrapped.
+- a member that is rolled back too late refuses to run, and keeps its id when it is upgraded again;
+- a new cluster starts with the new rules.
 """
 import itertools
 import os
@@ -21,6 +23,8 @@ import tempfile
 import threading
 import time
 import urllib.request
+
+from command import Command
 
 TIMEOUT = 60
 MEMBERS = range(3)
@@ -77,11 +81,11 @@ class Cluster:
         self.processes.append(process)
         return process
 
-    def start(self, index, build):
+    def start(self, index, build, **options):
         command = [f"{build}/service", self.addresses[index], f"{self.data.name}/{index}", ",".join(self.addresses)]
         environment = {**os.environ, "PROBES": self.probes[index]}
         environment.pop("SECRET_FILE", None)
-        self.members[index] = self.spawn(command, env=environment)
+        self.members[index] = self.spawn(command, env=environment, **options)
         threading.Thread(target=self.read_counts, args=(self.members[index],), daemon=True).start()
 
     def read_counts(self, process):
@@ -89,11 +93,11 @@ class Cluster:
             if line.startswith("counted "):
                 self.counts.append(int(line.split()[1]))
 
-    def replace(self, index, build):
+    def replace(self, index, build, **options):
         self.members[index].terminate()
         if self.members[index].wait(TIMEOUT) != 0:
             raise SystemExit(f"member {index} did not stop cleanly")
-        self.start(index, build)
+        self.start(index, build, **options)
 
     def fail_over(self, index, build):
         """Kills a member, checks that the others serve a client, and starts it again."""
@@ -150,6 +154,44 @@ def release(holders):
             raise SystemExit(f"{holder.args[0]} lost its lock, its watch or its follower")
 
 
+def finish(cluster: Cluster, old_rules: str, new_rules: str, old: str, new: str) -> None:
+    """Finishes the upgrade of a cluster in which only the last member is old."""
+    last = MEMBERS[-1]
+    commands = [Command(new, [address]) for address in cluster.addresses]
+    has_new_rules = new_rules != old_rules
+    cluster.wait_healthy()
+    if has_new_rules:
+        # The old member itself has nothing to finish, and would accept the request.
+        for command in commands:
+            command.expect_refusal(f"the rules of {old_rules} stay in force", cluster.addresses[last])
+
+    holders = [cluster.hold(old), cluster.hold(new)]
+    cluster.replace(last, new)
+    cluster.wait_healthy()
+    commands[last].expect_finish(old_rules, new_rules)
+    commands[0].expect_finish(new_rules, new_rules)
+    cluster.check_clients([old, new])
+    print(f"both clients work after the upgrade to {new_rules} is finished", flush=True)
+
+    member = commands[last].result("status")["member"]
+    if has_new_rules:
+        cluster.replace(last, old, stderr=subprocess.PIPE)
+        code = cluster.members[last].wait(TIMEOUT)
+        error = cluster.members[last].stderr.read()
+        if code == 0 or new_rules not in error:
+            raise SystemExit(f"a late rollback was not refused for the rules: {code}: {error}")
+        print(f"a late rollback is refused: {error.strip()}", flush=True)
+        cluster.start(last, new)
+    else:
+        cluster.replace(last, old)
+    cluster.wait_healthy()
+    # A member that has discarded its data joins under a new id.
+    if commands[last].result("status")["member"] != member:
+        raise SystemExit("the member has lost its data in the rollback")
+    cluster.check_clients([old, new])
+    release(holders)
+
+
 def main(old_rules: str, new_rules: str, old: str, new: str) -> None:
     with Cluster(old) as cluster:
         cluster.wait_healthy()
@@ -163,8 +205,10 @@ def main(old_rules: str, new_rules: str, old: str, new: str) -> None:
                 cluster.replace(index, build)
                 cluster.wait_healthy()
                 cluster.check_clients([old, new])
+                Command(old, cluster.addresses).expect_rules(old_rules)
                 print(f"member {index} runs the {name} release; counted to {max(cluster.counts)}", flush=True)
         release(holders)
+        Command(new, cluster.addresses).expect_finish(old_rules, old_rules)
 
     with Cluster(old) as cluster:
         builds = [old for _ in MEMBERS]
@@ -177,23 +221,13 @@ def main(old_rules: str, new_rules: str, old: str, new: str) -> None:
                 cluster.wait_healthy()
                 cluster.fail_over(index, builds[index])
             print(f"a cluster with {upgraded + 1} new members fails over", flush=True)
+        finish(cluster, old_rules, new_rules, old, new)
 
     with Cluster(new) as cluster:
         cluster.wait_healthy()
         wait_until(f"the rules of {new_rules}", lambda: cluster.rules() == new_rules)
         cluster.check_clients([old, new])
-        holders = [cluster.hold(old), cluster.hold(new)]
-        cluster.replace(0, new)
-        cluster.wait_healthy()
-        release(holders)
-        print(f"both clients work with new members under the rules of {cluster.rules()}", flush=True)
-
-        if old_rules == new_rules:
-            for index in MEMBERS:
-                cluster.replace(index, old)
-                cluster.wait_healthy()
-                cluster.check_clients([old, new])
-            print("a cluster that new members bootstrapped is rolled back")
+        print(f"both clients work with a new cluster under the rules of {new_rules}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
-//! An instance of a schedule that `.ci/upgrade.sh` builds twice, against an earlier release and
-//! against this tree. It may only use the API of release 0.5.0.
+//! An instance of a schedule that `.ci/upgrade.sh` builds twice, from the previous release and
+//! from this tree.
 //!
 //! `upgrade_scheduler ADDRESS PATH` runs an at-most-once schedule that is due each second, and
 //! prints each due time in milliseconds. It shuts down when standard input is closed.

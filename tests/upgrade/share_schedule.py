@@ -1,16 +1,16 @@
-"""Runs one at-most-once schedule on instances of an earlier release and of this tree.
+"""Runs one at-most-once schedule on instances of the previous release and of this tree.
 
-share_schedule.py RELEASE OLD_DIR NEW_DIR
+share_schedule.py OLD_DIR NEW_DIR
 
-Each directory is the output of a Cargo build, with `service` and `examples/upgrade_scheduler`.
-NEW_DIR also has `quorate`. The instances take turns and are killed, the schedule is rolled back,
+Each directory is the output of a Cargo build, with `quorate`, `service` and
+`examples/upgrade_scheduler`. The instances take turns and are killed, the schedule is rolled back,
 and it is upgraded again, as are the members. Exits with 0 if:
 
 - no due time is run twice;
 - from the first run of a new instance on, each due time has exactly one outcome, which is true;
 - the runs of old instances are recorded as done;
-- from 0.6 on, each release obeys the pauses of the new command line, and runs no time within them;
-- a run of a past time is refused while an instance of 0.5 takes part, and is otherwise made once.
+- each release obeys the pauses of the new command line, and runs no time within them;
+- a run of a past time is made once, also if the old command line requests it beside a new instance.
 """
 
 import json
@@ -22,6 +22,8 @@ from collections import Counter
 from collections.abc import Callable
 
 from roll_services import MEMBERS, TIMEOUT, Cluster, wait_until
+
+from command import Command
 
 PATH = "/shared/schedule"
 INTERVAL_MS = 1000
@@ -67,7 +69,7 @@ class Operator:
     """The command line of this tree, and all outcomes that it has shown."""
 
     def __init__(self, cluster: Cluster, build: str) -> None:
-        self.command = [f"{build}/quorate", "--connect", ",".join(cluster.addresses), "--json"]
+        self.command = Command(build, cluster.addresses)
         self.outcomes: dict[int, str] = {}
         self.requested: dict[int, str] = {}
         # The due times that a pause must skip, and those that it may skip.
@@ -75,12 +77,7 @@ class Operator:
         self.skippable: set[int] = set()
 
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [*self.command, "schedule", *arguments]
-        return subprocess.run(command, capture_output=True, text=True, timeout=2 * TIMEOUT)
-
-    def request_run(self, due_ms: int) -> subprocess.CompletedProcess[str]:
-        due = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(due_ms // 1000))
-        return self.run("run", PATH, "--due", due, "--force")
+        return self.command.run("schedule", *arguments)
 
     def pause_twice(self) -> None:
         """Makes two pauses. At least one time is due before each, and one within each."""
@@ -117,10 +114,10 @@ class Operator:
         total = len(instance.runs) + count
         self.wait_until(f"runs of {instance.process.args[0]}", lambda: len(instance.runs) >= total)
 
-    def repeat(self, due_ms: int, instance: Instance) -> None:
+    def repeat(self, due_ms: int, instance: Instance, command: Command) -> None:
         """Has the only `instance` run a past time again, and removes that run from its list."""
-        # The session of an instance of 0.5 may have to expire first.
-        wait_until("the request to be accepted", lambda: self.request_run(due_ms).returncode == 0)
+        due = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(due_ms // 1000))
+        command.result("schedule", "run", PATH, "--due", due)
 
         def is_done() -> bool:
             self.read_outcomes()
@@ -150,21 +147,17 @@ def check(operator: Operator, old: list[Instance], new: list[Instance]) -> None:
     print(f"{len(old_runs)} old and {len(new_runs)} new runs: {dict(Counter(outcomes.values()))}")
 
 
-def main(release: str, old_build: str, new_build: str) -> None:
+def main(old_build: str, new_build: str) -> None:
     with Cluster(old_build) as cluster:
         cluster.wait_healthy()
         operator = Operator(cluster, new_build)
         old = [Instance(cluster, old_build, 0)]
         operator.await_runs(old[0], 2)
 
-        # The leader hands over every 5 s.
+        # The leader hands over after 32 runs.
         new = [Instance(cluster, new_build, 1)]
         for instance in (new[0], old[0], new[0]):
             operator.await_runs(instance, 3)
-        if release == "0.5":
-            refused = operator.request_run(old[0].runs[0])
-            if refused.returncode != 1 or "release 0.5" not in refused.stderr:
-                raise SystemExit(f"a run of a past time was not refused: {refused}")
 
         # Each release takes over from a leader of the other that has just made a run.
         operator.await_runs(new[0], 1)
@@ -181,8 +174,7 @@ def main(release: str, old_build: str, new_build: str) -> None:
         old.append(Instance(cluster, old_build, 2))
         new[1].stop()
         operator.await_runs(old[1], 12)
-        if release != "0.5":
-            operator.repeat(old[0].runs[1], old[1])
+        operator.repeat(old[0].runs[1], old[1], operator.command)
         new.append(Instance(cluster, new_build, 0))
         for member in MEMBERS:
             cluster.replace(member, new_build)
@@ -191,20 +183,17 @@ def main(release: str, old_build: str, new_build: str) -> None:
         old[1].stop()
         operator.await_runs(new[2], 2)
 
-        operator.repeat(old[0].runs[0], new[2])
+        # The old command line refuses this unless it recognizes the id of the new candidate.
+        operator.repeat(old[0].runs[0], new[2], Command(old_build, cluster.addresses))
         new[2].stop()
         operator.read_outcomes()
 
-        if release != "0.5":
-            for build, instances in ((old_build, old), (new_build, new)):
-                operator.pause_twice()
-                if instances is old and release == "0.6":
-                    # Release 0.6 also skips the times before a pause.
-                    operator.skippable.update(due_times(max(new[2].runs), now_ms()))
-                instances.append(Instance(cluster, build, 0))
-                operator.await_runs(instances[-1], 10)
-                instances[-1].stop()
-                operator.read_outcomes()
+        for build, instances in ((old_build, old), (new_build, new)):
+            operator.pause_twice()
+            instances.append(Instance(cluster, build, 0))
+            operator.await_runs(instances[-1], 10)
+            instances[-1].stop()
+            operator.read_outcomes()
         check(operator, old, new)
 
 
