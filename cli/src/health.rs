@@ -58,9 +58,14 @@ impl Health {
         }
         // The exit code tells a cluster that is unreachable from one that answers but has no
         // quorum.
-        match current {
-            Ok(_) if leader.is_some() => Ok(()),
-            Err(failure) if local_status.is_none() => Err(failure),
+        match (current, local_status) {
+            (Ok(_), _) if leader.is_some() => Ok(()),
+            (Err(failure), None) => Err(failure),
+            // The other members may well have a quorum.
+            (Err(_), Some(Status { id, leader: Some(_), waiting: Some(waiting), .. })) => {
+                let why = print::line(&names.annotate(&waiting.to_string()));
+                Err(Failure::failed(format!("member {} does not serve: {why}", names.brief(id))))
+            }
             _ => Err(Failure::failed("the cluster has no leader that can reach a quorum")),
         }
     }

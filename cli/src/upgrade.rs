@@ -1,7 +1,7 @@
 //! The `finish-upgrade` command (docs/design/releases.md, "Rules in force").
 //!
 //! A member asks only for the rules of its own release, so in a mixed cluster the answer depends on
-//! the member: an older one succeeds without any effect, or refuses what a newer one accepts. The
+//! the member: an older one may succeed without any effect, and a newer one may not serve yet. The
 //! command therefore reads the status of every member, sends the request to those that have an
 //! upgrade pending, and judges the result by the rules in force afterwards.
 
@@ -47,10 +47,6 @@ impl FinishUpgrade {
             respondents.check_nothing_is_hidden()?;
         } else {
             respondents.raise_rules()?;
-            // Rules that are too old to serve under are raised in a step of their own.
-            if respondents.pending().is_some_and(|upgrade| upgrade.held_back_by.is_empty()) {
-                respondents.raise_rules()?;
-            }
         }
 
         let after = respondents.rules();
@@ -148,7 +144,8 @@ impl Respondents {
         let before = self.rules();
         let mut errors = Vec::new();
         for member in &mut self.members {
-            if member.upgrade().is_none_or(|upgrade| upgrade.to <= before) {
+            if member.upgrade().is_none_or(|upgrade| upgrade.to <= before) || member.awaits_floor()
+            {
                 continue;
             }
             let result = member.client.finish_upgrade().wait();
@@ -183,14 +180,38 @@ impl Respondents {
         let stay = format!("the rules of {rules} stay in force");
         match errors.into_iter().next() {
             Some(Error::Submit(SubmitError::NeedsRelease { needed, held_back_by })) => {
-                Failure::failed(format!("{stay}: {}", self.explain(needed, &held_back_by)))
+                let cause = self.explain(needed, &held_back_by);
+                let alternative = self.alternative().unwrap_or_default();
+                Failure::failed(format!("{stay}: {cause}{alternative}"))
             }
             Some(error) => Failure::from(error).reworded(|why| format!("{stay}: {why}")),
+            None if self.members.iter().all(Respondent::awaits_floor) => Failure::failed(format!(
+                "{stay}: no member that answers serves under them. Repeat the command once a \
+                 quorum runs, with a member of {FLOOR} in --connect if there is any"
+            )),
             None => Failure::failed(format!(
                 "{stay}: the request has reached only members of an earlier release. Repeat the \
                  command with the address of an upgraded member in --connect"
             )),
         }
+    }
+
+    /// Returns the way to reach [`FLOOR`] without the members that are down, if one waits for that.
+    /// A leader of a later release raises the rules that far by itself.
+    fn alternative(&self) -> Option<String> {
+        let waiting = self.members.iter().filter(|member| member.awaits_floor());
+        let waiting = Vec::from_iter(waiting.map(|member| &member.status));
+        let is_voter =
+            |status: &&&Status| status.members.get(&status.id).is_some_and(|own| own.voter);
+        let leader = match waiting.iter().find(is_voter) {
+            Some(voter) => format!("run `quorate transfer-leader {}`", voter.id),
+            None if waiting.is_empty() => return None,
+            None => "upgrade a voter, and name it in `quorate transfer-leader`".to_owned(),
+        };
+        Some(format!(
+            ". To raise the rules to {FLOOR} without them, so that the upgraded members serve, \
+             {leader} with a member of {FLOOR} in --connect"
+        ))
     }
 
     /// Fails if a member that has not answered may have an upgrade pending.
@@ -240,6 +261,11 @@ impl Respondent {
     fn upgrade(&self) -> Option<&Upgrade> {
         self.status.upgrade.as_ref()
     }
+
+    /// Returns whether the member refuses all clients, because the rules in force are too old.
+    fn awaits_floor(&self) -> bool {
+        self.status.release < FLOOR && self.upgrade().is_some_and(|upgrade| upgrade.to > FLOOR)
+    }
 }
 
 /// Describes a pending upgrade for `--json`.
@@ -260,6 +286,8 @@ fn own_release() -> Release {
     }
 }
 
+/// The oldest rules under which the members of later releases serve.
+const FLOOR: Release = Release { major: 0, minor: 9 };
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time to wait for the statuses of all members. A member that is down takes all of it.
 const TIMEOUT: Duration = Duration::from_secs(3);
