@@ -45,6 +45,7 @@ impl FinishUpgrade {
         let before = respondents.rules();
         if respondents.pending().is_none() {
             respondents.check_nothing_is_hidden()?;
+            respondents.confirm_rules()?;
         } else {
             respondents.raise_rules()?;
         }
@@ -152,7 +153,7 @@ impl Respondents {
             if let Err(error) = &result {
                 // Every member would deny the permission.
                 if matches!(error.op(), Some(OpError::NoAuth { .. })) {
-                    return Err(Failure::of_superuser("finishing an upgrade", error.clone()));
+                    return Err(Failure::of_superuser(REQUEST, error.clone()));
                 }
             }
             // A success proves nothing, because the client may have failed over to an older member.
@@ -167,6 +168,14 @@ impl Respondents {
             }
         }
         Err(self.failure(errors))
+    }
+
+    /// Sends the request although it has no effect, so that a script finds out about a missing
+    /// permission or quorum before an upgrade depends on it.
+    fn confirm_rules(&self) -> Result<(), Failure> {
+        let ready = self.members.iter().find(|member| member.status.check_ready().is_ok());
+        let result = ready.unwrap_or(&self.members[0]).client.finish_upgrade().wait();
+        result.map_err(|error| Failure::of_superuser(REQUEST, error))
     }
 
     /// Returns the failure for the `errors` of all members that were asked, newest release first.
@@ -222,7 +231,8 @@ impl Respondents {
         }
         Err(Failure::failed(format!(
             "the rules of {rules} stay in force: the members that answer have no later ones, and \
-             these members do not answer: {}. Upgrade and start all members, and repeat the command",
+             these members do not answer: {}. Upgrade and start all members, and repeat the \
+             command",
             self.names.list(&self.silent)
         )))
     }
@@ -288,6 +298,7 @@ fn own_release() -> Release {
 
 /// The oldest rules under which the members of later releases serve.
 const FLOOR: Release = Release { major: 0, minor: 9 };
+const REQUEST: &str = "finishing an upgrade";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time to wait for the statuses of all members. A member that is down takes all of it.
 const TIMEOUT: Duration = Duration::from_secs(3);
