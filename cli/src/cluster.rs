@@ -23,11 +23,11 @@ pub(crate) struct Cluster {
     connect: Vec<String>,
     /// File with a client secret, or with the secret of the members
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_SECRET_FILE")]
-    secret_file: Option<PathBuf>,
+    pub(crate) secret_file: Option<PathBuf>,
     /// TLS certificate in PEM format, issued by a CA that the members trust; requires --key,
     /// --authorities and --cluster
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
-    certificate: Option<PathBuf>,
+    pub(crate) certificate: Option<PathBuf>,
     /// Private key for --certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_KEY")]
     key: Option<PathBuf>,
@@ -84,9 +84,7 @@ impl Cluster {
         if !self.member_hosts.is_empty() {
             self.require("--member-hosts", "--certificate", self.certificate.as_ref())?;
         }
-        if self.password_file.is_some() {
-            self.require("--password-file", "--user", self.user.as_ref())?;
-        }
+        let login = self.login()?;
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
             let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
@@ -98,9 +96,8 @@ impl Cluster {
                 connect = connect.cluster(name);
             }
         }
-        if let Some(user) = &self.user {
-            let file = self.require("--user", "--password-file", self.password_file.as_deref())?;
-            connect = connect.user(user, &read_password(file)?);
+        if let Some((user, password)) = login {
+            connect = connect.user(user, &password);
         }
         #[cfg(feature = "tls")]
         if let Some(certificate) = &self.certificate {
@@ -121,6 +118,16 @@ impl Cluster {
             return Err(Failure::usage("--certificate requires a build with the `tls` feature"));
         }
         Ok(connect)
+    }
+
+    /// Returns the user in `--user`, and the password in `--password-file`.
+    pub(crate) fn login(&self) -> Result<Option<(&str, String)>, Failure> {
+        if self.password_file.is_some() {
+            self.require("--password-file", "--user", self.user.as_ref())?;
+        }
+        let Some(user) = &self.user else { return Ok(None) };
+        let file = self.require("--user", "--password-file", self.password_file.as_deref())?;
+        Ok(Some((user, read_password(file)?)))
     }
 
     /// Returns the `value` of the option `other`, without which `option` must not be used.

@@ -70,12 +70,13 @@ impl Failure {
         Self { code: UNREACHABLE, why: why.to_string() }
     }
 
-    /// Converts the error of a request that only a superuser may make. `what` names the request.
+    /// Converts the error of a request that only an administrator may make. `what` names the request.
     pub(crate) fn of_superuser(what: &str, error: Error) -> Self {
         match error.op() {
             Some(OpError::NoAuth { .. }) => Self::failed(format!(
-                "permission denied: {what} requires a superuser; authenticate with --user and \
-                 --password-file, which must match the superuser that the members are started with"
+                "permission denied: {what} requires a superuser or the members' secret. Pass that \
+                 secret in --secret-file, or log in as the superuser with --user and \
+                 --password-file; a member of release 0.9 accepts only the superuser"
             )),
             _ => error.into(),
         }

@@ -182,7 +182,8 @@ impl Log {
     /// A log in a `Store` removes its obsolete records instead.
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
-            Self::Wal(wal) if reads => wal.scrub(),
+            // The scrub of a deleted store fails, which stops even a member that writes nothing.
+            Self::Wal(wal) if reads || wal.is_deleted() => wal.scrub(),
             Self::Wal(wal) => wal.resume_chores(),
             Self::Store(log) => {
                 // A panic leaves the log poisoned, so the next write stops the member.

@@ -106,6 +106,7 @@ impl PlaceholderEndpoint {
                 Some(ServerMessage { number, what: ServerPayload::Chunk { data, last: true } })
             }
             ConnectionEvent::Address(_)
+            | ConnectionEvent::MemberCredentials
             | ConnectionEvent::Authenticated(_)
             | ConnectionEvent::Disconnected => None,
         }

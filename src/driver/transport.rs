@@ -44,6 +44,12 @@ pub trait Transport: Send {
         BTreeMap::new()
     }
 
+    /// Returns the problems of the connections, each with its remedy, for the member's
+    /// [`Status`](crate::node::Status) and its health report.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the traffic counters, which the host publishes as metrics once per second.
     #[cfg(feature = "metrics")]
     fn traffic(&self) -> Traffic {

@@ -33,7 +33,7 @@ pub(super) fn greeting(data: &[u8]) {
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
 }
 
-/// Returns real certificates, and a handshake whose proof is for another secret.
+/// Returns real certificates, and handshakes whose proofs are for another secret.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let certificates = CertificateDer::pem_slice_iter(include_bytes!("../tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());

@@ -266,6 +266,10 @@ impl Namespace {
             }
             Command::RaiseRelease { origin, release } => {
                 self.state.release = self.state.release.max(release);
+                // An earlier cluster that was lost may have left its fencing tokens in a database.
+                if self.state.rules().starts_zxids_at_clock && self.state.zxid == Zxid::ZERO {
+                    self.add_wall_clock_to_zxid();
+                }
                 match origin {
                     Some(origin) => Applied::Administered { origin },
                     None => Applied::Nothing,

@@ -121,9 +121,14 @@ impl Namespace {
         let state = &mut self.state;
         state.lineage = Lineage::of(store);
         if state.ancestry.is_restored() && !Mutant::RestoreRepeatsTokens.active() {
-            let wall_us = state.wall_ms.saturating_mul(1_000).min(CLOCK_JUMP_MAX);
-            state.zxid = Zxid::new(state.zxid.as_u64() + wall_us);
+            self.add_wall_clock_to_zxid();
         }
+    }
+
+    /// Adds the microseconds of the leader's wall clock, which grow faster than any cluster writes.
+    pub(super) fn add_wall_clock_to_zxid(&mut self) {
+        let wall_us = self.state.wall_ms.saturating_mul(1_000).min(CLOCK_JUMP_MAX);
+        self.state.zxid = Zxid::new(self.state.zxid.as_u64() + wall_us);
     }
 }
 

@@ -47,6 +47,8 @@ pub(super) struct Rules {
     pub(super) reaps_unused: bool,
     /// Deleting a schedule also deletes its inherited position.
     pub(super) deletes_positions: bool,
+    /// A cluster that gets these rules before its first write starts its zxids at the wall clock.
+    pub(super) starts_zxids_at_clock: bool,
 }
 
 impl Rules {
@@ -71,6 +73,7 @@ impl Rules {
             removes_promptly: release == Release::V0_8,
             reaps_unused: release >= Release::V0_9,
             deletes_positions: release >= Release::V0_9,
+            starts_zxids_at_clock: release >= Release::V0_10,
         }
     }
 }

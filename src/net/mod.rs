@@ -10,6 +10,8 @@ mod blocking_task;
 mod descriptors;
 mod event_loop;
 mod log_limiter;
+#[cfg(feature = "tcp")]
+mod sealed;
 mod stream;
 
 #[cfg(feature = "tcp")]
@@ -18,4 +20,6 @@ pub(crate) use blocking_task::BlockingTask;
 pub(crate) use descriptors::{DescriptorBudget, is_kept_for_others};
 pub(crate) use event_loop::{EventLoop, LoopHandle, NextTurn, Registration, Service, ServiceWaker};
 pub(crate) use log_limiter::LogRateLimiter;
+#[cfg(feature = "tcp")]
+pub(crate) use sealed::{Sealed, TAG_BYTES};
 pub(crate) use stream::Stream;

@@ -269,6 +269,7 @@ pub struct Node {
     /// The causes for which recent leaders were lost.
     elections: Elections,
     certificates: Vec<CertificateExpiry>,
+    transport_warnings: Vec<String>,
     /// The counts of the requests of the handles in this process.
     #[cfg(feature = "driver")]
     local_load: crate::request::Load,
@@ -481,6 +482,12 @@ impl Node {
     /// Reports the transport's connections to the other members, for [`status`](Self::status).
     pub fn set_peers(&mut self, peers: BTreeMap<NodeId, Peer>) {
         self.peers = peers;
+    }
+
+    /// Reports the problems of the transport, for [`status`](Self::status).
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_transport_warnings(&mut self, warnings: Vec<String>) {
+        self.transport_warnings = warnings;
     }
 
     /// Reports the certificates that the member's ports present, for [`status`](Self::status).

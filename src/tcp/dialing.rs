@@ -10,8 +10,10 @@ use thiserror::Error;
 
 use super::{
     hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
+    noise::{self, ANSWER_BYTES, Offered, Prologue},
     options::TcpOptions,
-    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, HMAC_BYTES, Transcript},
+    plain_proof::{self, HMAC_BYTES, Transcript},
+    secret::CHALLENGE_BYTES,
 };
 use crate::{id::NodeId, net::Stream};
 
@@ -22,10 +24,17 @@ pub(crate) struct OutboundHandshake {
     pub(crate) until: Duration,
     /// The hello as it was sent. The proof of the secret covers these bytes.
     hello: [u8; HELLO_BYTES],
-    /// The challenge and the proof, once the challenge is answered.
-    transcript: Option<Transcript>,
+    /// Set once the peer's challenge is answered.
+    sent_proof: Option<SentProof>,
     /// The bytes of the peer's current message that have arrived so far.
     received: Vec<u8>,
+}
+
+/// The state with which the responder's own proof is checked.
+#[derive(Debug)]
+enum SentProof {
+    Noise(Box<Offered>),
+    Plain(Transcript),
 }
 
 impl OutboundHandshake {
@@ -56,7 +65,7 @@ impl OutboundHandshake {
         let dialing =
             if options.streams.is_some() { options.connect_timeout } else { Duration::ZERO };
         let until = now.saturating_add(options.handshake_timeout + dialing);
-        Ok(Self { stream, until, hello, transcript: None, received: Vec::new() })
+        Ok(Self { stream, until, hello, sent_proof: None, received: Vec::new() })
     }
 
     /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
@@ -71,7 +80,7 @@ impl OutboundHandshake {
     ) -> Result<Option<Welcome>, DialFault> {
         let Self { stream, received, .. } = self;
         // The first four bytes tell a challenge from a welcome.
-        match fill(stream, received, CHALLENGE_MAGIC.len()) {
+        match fill(stream, received, noise::CHALLENGE_MAGIC.len()) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
             Err(error) if received.is_empty() => {
@@ -81,16 +90,26 @@ impl OutboundHandshake {
         }
 
         // A peer that requires a secret sends a challenge before its welcome.
-        if self.transcript.is_none() && received.starts_with(CHALLENGE_MAGIC) {
+        let is_noise = received.starts_with(noise::CHALLENGE_MAGIC);
+        let is_challenge = is_noise || received.starts_with(plain_proof::CHALLENGE_MAGIC);
+        if self.sent_proof.is_none() && is_challenge {
             let secret = options.secret.as_ref().ok_or(DialFault::NoSecret)?;
             if !fill(stream, received, CHALLENGE_BYTES)? {
                 return Ok(None);
             }
             if let Some(&challenge) = received.first_chunk() {
                 let hello = self.hello;
-                let proof = secret.prove(&self.hello, &challenge)?;
-                stream.write_all(&proof)?;
-                self.transcript = Some(Transcript { hello, challenge, proof });
+                self.sent_proof = Some(if is_noise {
+                    let (offer, offered) = Prologue { hello, challenge }.offer(secret)?;
+                    stream.write_all(&offer)?;
+                    SentProof::Noise(Box::new(offered))
+                } else {
+                    // This proof covers the hello, which asks for Noise. Only a peer of 0.9 accepts
+                    // it, so nobody can use it to make a later one do without encryption.
+                    let proof = secret.prove(&hello, &challenge)?;
+                    stream.write_all(&proof)?;
+                    SentProof::Plain(Transcript { hello, challenge, proof })
+                });
             }
             received.clear();
         }
@@ -105,22 +124,27 @@ impl OutboundHandshake {
         }
         welcome.verdict.map_err(DialFault::Refused)?;
 
-        // Authentication is mutual: the HMAC after the welcome proves that the peer has the secret
+        // Authentication is mutual: the bytes after the welcome prove that the peer has the secret
         // too.
-        match (&options.secret, &self.transcript) {
-            (Some(secret), Some(transcript)) => {
-                if !fill(stream, received, WELCOME_BYTES + HMAC_BYTES)? {
-                    return Ok(None);
-                }
-                let (welcome, mac) = received.split_at(WELCOME_BYTES);
-                if !secret.verify_welcome(transcript, welcome, mac) {
-                    return Err(DialFault::Unproven);
-                }
+        let proof_bytes = match self.sent_proof {
+            Some(SentProof::Noise(_)) => ANSWER_BYTES,
+            Some(SentProof::Plain(_)) => HMAC_BYTES,
+            None => 0,
+        };
+        if !fill(stream, received, WELCOME_BYTES + proof_bytes)? {
+            return Ok(None);
+        }
+        let (encoded, proof) = received.split_at(WELCOME_BYTES);
+        let Some(secret) = &options.secret else { return Ok(Some(welcome)) };
+        match self.sent_proof.take() {
+            Some(SentProof::Noise(offered)) => {
+                stream.seal(offered.finish(encoded, proof).ok_or(DialFault::Unproven)?);
             }
+            Some(SentProof::Plain(sent)) if secret.verify_welcome(&sent, encoded, proof) => {}
             // The peer sent no challenge, and so has not proven the secret. `accept_unproven`
             // allows that while a running cluster introduces a secret.
-            (Some(_), None) if !options.accept_unproven => return Err(DialFault::Unproven),
-            _ => {}
+            None if options.accept_unproven => {}
+            _ => return Err(DialFault::Unproven),
         }
         Ok(Some(welcome))
     }

@@ -93,10 +93,9 @@ pub(super) struct InboundDiscovery {
 }
 
 impl InboundDiscovery {
-    /// Takes over a connection after its handshake. `welcome`, the handshake's last message, is
-    /// still to be sent.
-    pub(super) fn new(address: IpAddr, welcome: Vec<u8>, until: Duration) -> Self {
-        Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), unsent: welcome, until }
+    /// Takes over a connection after its handshake.
+    pub(super) fn new(address: IpAddr, until: Duration) -> Self {
+        Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), unsent: Vec::new(), until }
     }
 
     /// Reads requests and writes their responses. The outer error is the socket's, and the inner

@@ -24,7 +24,7 @@ use super::{
     network::LocalContext,
     options::TcpOptions,
     refused::Refused,
-    responder::{Rejection, Responder},
+    responder::{Acceptance, Rejection, Responder},
     status::InboundStatus,
 };
 use crate::{
@@ -102,8 +102,7 @@ pub(super) struct Authenticated {
     pub(super) stream: Stream,
     pub(super) address: SocketAddr,
     pub(super) hello: Hello,
-    /// The bytes that complete the handshake, to be sent if the connection is admitted.
-    pub(super) welcome: Vec<u8>,
+    pub(super) acceptance: Acceptance,
 }
 
 impl Handshakes {
@@ -171,7 +170,11 @@ impl Handshakes {
             self.connection_arrived();
         }
         self.refused.close_due(now);
-        let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
+        let steps_min = match &local.options {
+            options if options.has_certificates() => 1,
+            options if options.secret.is_some() => STEPS_MIN_WITH_SECRET,
+            _ => STEPS_MIN,
+        };
         let is_out_of_time = |steps: usize, limit: Duration| {
             steps >= steps_min && local.clock.now().saturating_sub(now) >= limit
         };
@@ -363,21 +366,27 @@ impl Handshakes {
         pending.is_ready = false;
         match self.advance(&mut pending, local, now) {
             Ok(None) => self.insert(number, pending),
-            Ok(Some((hello, welcome))) => {
+            Ok(Some((hello, acceptance))) => {
                 let Pending { stream, address, .. } = pending;
-                self.authenticated.push(Authenticated { number, stream, address, hello, welcome });
+                self.authenticated.push(Authenticated {
+                    number,
+                    stream,
+                    address,
+                    hello,
+                    acceptance,
+                });
             }
             Err(rejection) => self.refuse(pending.stream, pending.address, rejection, local, now),
         }
     }
 
-    /// Processes the bytes that have arrived. Returns the hello and the welcome on completion.
+    /// Processes the bytes that have arrived. Returns `None` until the handshake is complete.
     fn advance(
         &mut self,
         pending: &mut Pending,
         local: &LocalContext,
         now: Duration,
-    ) -> Result<Option<(Hello, Vec<u8>)>, Rejection> {
+    ) -> Result<Option<(Hello, Acceptance)>, Rejection> {
         let Pending { stream, responder, .. } = pending;
         let hello = match pending.hello {
             Some(hello) => hello,
@@ -387,8 +396,8 @@ impl Handshakes {
                 *pending.hello.insert(hello)
             }
         };
-        let welcome = responder.authenticate(&hello, stream, local)?;
-        Ok(welcome.map(|welcome| (hello, welcome)))
+        let acceptance = responder.authenticate(&hello, stream, local)?;
+        Ok(acceptance.map(|acceptance| (hello, acceptance)))
     }
 
     /// Applies the limit for the kind of initiator that `hello` claims to be.
@@ -467,5 +476,7 @@ const TURN_MAX: Duration = Duration::from_millis(5);
 /// The steps that a turn takes regardless of the time, unless TLS makes them expensive. On an
 /// overloaded machine, the time limit alone would let connections time out in the backlog.
 const STEPS_MIN: usize = 128;
+/// The same if every third step computes a key exchange.
+const STEPS_MIN_WITH_SECRET: usize = 32;
 /// The pause after `accept` has failed for lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -19,10 +19,19 @@ pub(crate) struct Hello {
     /// Whether the responder may send frames back on this connection, as it does if it has no
     /// address for the initiator.
     pub(crate) accepts_frames: bool,
-    /// Whether the initiator has a secret, and so can answer a challenge. See the module `secret`.
-    pub(crate) has_secret: bool,
+    /// The proof of a secret that the initiator can give, if it has one.
+    pub(crate) proof: Option<Proof>,
     /// Whether the initiator is a member rather than a remote client.
     pub(crate) is_member: bool,
+}
+
+/// A way to prove a secret.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Proof {
+    /// The HMACs of release 0.9, after which the connection is not encrypted.
+    Plain,
+    /// The Noise handshake. A responder of 0.9 asks for the plain proof instead.
+    Noise,
 }
 
 impl Hello {
@@ -52,7 +61,11 @@ impl Hello {
             from,
             to,
             accepts_frames: flags & FLAG_ACCEPTS_FRAMES != 0,
-            has_secret: flags & FLAG_HAS_SECRET != 0,
+            proof: (flags & FLAG_HAS_SECRET != 0).then_some(if flags & FLAG_NOISE != 0 {
+                Proof::Noise
+            } else {
+                Proof::Plain
+            }),
             is_member: flags & FLAG_CLIENT == 0,
         })
     }
@@ -62,9 +75,11 @@ impl Hello {
         if self.accepts_frames {
             flags |= FLAG_ACCEPTS_FRAMES;
         }
-        if self.has_secret {
-            flags |= FLAG_HAS_SECRET;
-        }
+        flags |= match self.proof {
+            None => 0,
+            Some(Proof::Plain) => FLAG_HAS_SECRET,
+            Some(Proof::Noise) => FLAG_HAS_SECRET | FLAG_NOISE,
+        };
         if !self.is_member {
             flags |= FLAG_CLIENT;
         }
@@ -282,6 +297,7 @@ pub(super) const STREAM_VERSION: u16 = 1;
 const FLAG_ACCEPTS_FRAMES: u16 = 1;
 const FLAG_HAS_SECRET: u16 = 2;
 const FLAG_CLIENT: u16 = 4;
+const FLAG_NOISE: u16 = 8;
 const HELLO_MAGIC: &[u8; 4] = b"QRTH";
 const WELCOME_MAGIC: &[u8; 4] = b"QRTW";
 
@@ -300,7 +316,7 @@ mod tests {
             from: node(1),
             to: node(2),
             accepts_frames: true,
-            has_secret: true,
+            proof: Some(Proof::Noise),
             is_member: true,
         }
     }
@@ -308,7 +324,8 @@ mod tests {
     #[test]
     fn round_trips() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
-        let of_client = Hello { is_member: false, accepts_frames: false, ..hello() };
+        let of_client =
+            Hello { is_member: false, accepts_frames: false, proof: Some(Proof::Plain), ..hello() };
         assert_eq!(Hello::decode(&of_client.encode()), Ok(of_client));
         for verdict in [Ok(()), Err(TcpRefusal::OtherCluster), Err(TcpRefusal::Full)] {
             let welcome = Welcome { from: node(9), verdict };

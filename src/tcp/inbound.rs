@@ -141,6 +141,16 @@ impl Inbound {
         }
     }
 
+    /// Returns the members that are connected without encryption, with their source addresses.
+    pub(super) fn unencrypted(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
+        self.connections.values().filter_map(|connection| match &connection.phase {
+            Phase::PeerConnection(peer) if !connection.stream.is_encrypted() => {
+                Some((peer.from, connection.address.ip()))
+            }
+            _ => None,
+        })
+    }
+
     /// Takes the remote clients that have completed their handshake since the last call.
     pub(super) fn take_clients(&mut self) -> Vec<AcceptedClient> {
         std::mem::take(&mut self.clients)
@@ -250,8 +260,7 @@ impl Inbound {
         local: &LocalContext,
         now: Duration,
     ) {
-        // `welcome` is the last message of the handshake, which is sent only on admission.
-        let Authenticated { number, stream, address, hello, welcome } = new;
+        let Authenticated { number, mut stream, address, hello, acceptance } = new;
         let options = &local.options;
         let from = hello.from;
         // A discovery request is addressed to a special id, in place of this member's.
@@ -276,13 +285,18 @@ impl Inbound {
             let rejection = Rejection::of(&hello, TcpRefusal::Full);
             return self.handshakes.refuse(stream, address, rejection, local, now);
         }
+        let has_member_credentials = acceptance.has_member_credentials;
+        if let Err(error) = acceptance.send(&mut stream) {
+            return self.handshakes.refuse(stream, address, error.into(), local, now);
+        }
         if !hello.is_member {
-            return self.clients.push(AcceptedClient { number, stream, address, welcome });
+            let client = AcceptedClient { number, stream, address, has_member_credentials };
+            return self.clients.push(client);
         }
         let phase = if is_discovery {
             self.make_room_for_discovery();
             let until = now.saturating_add(options.handshake_timeout);
-            Phase::Discovery(Box::new(InboundDiscovery::new(address.ip(), welcome, until)))
+            Phase::Discovery(Box::new(InboundDiscovery::new(address.ip(), until)))
         } else {
             self.add_member_connection(from, number);
             self.contacts.push(Contact { peer: from, has_moved: false });
@@ -296,7 +310,7 @@ impl Inbound {
                 last_probe_response: now,
                 is_superseded: false,
                 returned: hello.accepts_frames.then(ReturnedFrames::default),
-                unsent: welcome,
+                unsent: Vec::new(),
             }))
         };
         self.connections.insert(number, Connection { stream, address, phase });

@@ -19,10 +19,9 @@
 //!
 //! # Security
 //!
-//! Members may crash, stall or be partitioned, but are assumed not to be malicious. Without a
-//! secret or certificates, any process that can reach the port and knows the cluster name can
-//! impersonate a member. Configure one of them, or keep the port on a private network.
-//! `docs/securing.md` has the commands.
+//! Members may crash, stall or be partitioned, but are assumed not to be malicious. A secret or
+//! certificates authenticate and encrypt the connections, and only a port on a loopback address can
+//! do without them. `docs/securing.md` has the commands.
 //!
 //! This module treats frames as opaque bytes, and does not depend on Raft or the znode tree.
 
@@ -32,14 +31,18 @@ pub(crate) mod dialing;
 pub(crate) mod discovery;
 mod fallback;
 pub(crate) mod frames;
+#[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
+mod fuzzing;
 mod handshakes;
 pub(crate) mod hello;
 mod inbound;
 mod listener;
 mod name_probes;
 mod network;
+mod noise;
 mod options;
 mod outbound;
+mod plain_proof;
 mod probes;
 mod refused;
 mod remote_connections;
@@ -66,7 +69,7 @@ pub(crate) use self::discovery::{
     ANY_NODE, Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError, ProbeOutcome,
 };
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
-pub(crate) use self::secret::{handshake_seeds, read_handshake};
+pub(crate) use self::fuzzing::{handshake_seeds, read_handshake};
 pub use self::{
     client::Connect,
     hello::TcpRefusal,
@@ -107,7 +110,8 @@ impl TcpTransport {
     /// # Errors
     ///
     /// Returns [`TcpError::Listen`] if the address cannot be bound, and [`TcpError::Thread`] if the
-    /// transport's thread cannot be started.
+    /// transport's thread cannot be started. Returns [`TcpError::Unprotected`] unless the address
+    /// is a loopback address: any other needs [`bind_with`](Self::bind_with) and a secret.
     #[doc(alias = "listen")]
     pub fn bind(
         id: NodeId,
@@ -158,6 +162,7 @@ impl TcpTransport {
                 Listener::Application(acceptor, address.unwrap_or(streams::UNKNOWN_ADDRESS))
             }
         };
+        options.check_protection(listener.local_addr().map_err(listen_error)?)?;
         // The network needs its registration with the event loop, which exists only inside the
         // closure. `spawn` runs the closure before it returns, so `made` is set if it succeeds.
         let mut made = None;
@@ -281,6 +286,10 @@ impl Transport for TcpTransport {
         self.network.lock().status().reached()
     }
 
+    fn warnings(&self) -> Vec<String> {
+        self.network.lock().warnings()
+    }
+
     #[cfg(feature = "metrics")]
     fn traffic(&self) -> crate::driver::Traffic {
         let status = self.network.lock().status();
@@ -315,6 +324,10 @@ impl Transport for SharedTransport {
         // Unlike `reached`, this includes the peers that the `Member` has parked
         // (`TcpHandle::park`).
         self.0.lock().reachability()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.0.lock().warnings()
     }
 
     #[cfg(feature = "metrics")]

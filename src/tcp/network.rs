@@ -106,8 +106,10 @@ impl Network {
         let shown = Arc::clone(&logged_id);
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
         options.logger = guarded_logger(options.logger).new(slog::o!("member" => member));
-        // This warns of an unauthenticated port, or of a certificate that peers would refuse.
-        options.warn(local_addr);
+        #[cfg(feature = "tls-no-provider")]
+        if let Some(Err(why)) = options.certificates.as_ref().map(|own| own.check_as_member()) {
+            slog::warn!(options.logger, "peers will refuse this member: its certificate {}", why);
+        }
         listener.register(&registration)?;
         let handshakes = Handshakes::new(listener, &options)?;
         let wall_clock = SystemClock::start();
@@ -292,6 +294,41 @@ impl Network {
                 certificates.and_then(|member| member.certificates().ends_at())
             },
         }
+    }
+
+    /// Returns the warnings of a port that has credentials, but does not protect every connection.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let options = &self.local.options;
+        if !options.has_credentials() {
+            return Vec::new();
+        }
+        let mut warnings = Vec::from_iter(options.accept_unproven.then(|| {
+            "`accept_unproven` admits anyone: remove it once all members and remote clients have \
+             the secret or certificates"
+                .to_owned()
+        }));
+
+        let incoming = self.inbound.iter().flat_map(Inbound::unencrypted);
+        let mut members = incoming.map(|(id, ip)| (id, ip.to_string())).collect_map();
+        for (&id, peer) in &self.peers {
+            if peer.is_unencrypted() || members.contains_key(&id) {
+                members.insert(id, peer.status().address.clone());
+            }
+        }
+        let clients = &self.clients.unencrypted;
+        let mut names = Vec::from_iter(members.values().map(|at| format!("the member at {at}")));
+        names.extend(clients.values().next().map(|ip| match clients.len() - 1 {
+            0 => format!("a client at {ip}"),
+            others => format!("a client at {ip}, and {others} more"),
+        }));
+        if !names.is_empty() {
+            warnings.push(format!(
+                "some connections are not encrypted, because the other end runs release 0.9 or has \
+                 no credentials: {}. Upgrade those, and give them the secret or certificates",
+                names.join(", ")
+            ));
+        }
+        warnings
     }
 
     /// Closes all sockets at once.

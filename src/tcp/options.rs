@@ -10,7 +10,11 @@ use std::{
 use slog::Logger;
 use thiserror::Error;
 
-use super::{Streams, hello::Hello, secret::ClusterSecret};
+use super::{
+    Streams,
+    hello::{Hello, Proof},
+    secret::ClusterSecret,
+};
 use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 
 /// The limits, timeouts, authentication and logger of a [`TcpTransport`](super::TcpTransport).
@@ -92,8 +96,9 @@ pub struct TcpOptions {
     pub backoff_min: Duration,
     /// The maximum delay between connection attempts, before jitter. Default: 1 s.
     pub backoff_max: Duration,
-    /// The shared secret that authenticates connections between members. It does not encrypt them.
-    /// Default: none.
+    /// The shared secret that authenticates and encrypts connections. A remote client that has it
+    /// may take backups and change the membership. Default: none, with which only a loopback
+    /// address or certificates can be used.
     pub secret: Option<ClusterSecret>,
     /// Further secrets that are accepted from members and clients, for rotating `secret` without
     /// downtime. Outgoing connections always use `secret`, which must be set. Default: none.
@@ -102,18 +107,19 @@ pub struct TcpOptions {
     /// They require `secret`, and must differ from the secrets of members. Default: none.
     pub client_secrets: Vec<ClusterSecret>,
     /// The certificates that encrypt connections between members and authenticate both sides.
-    /// Default: none, so all traffic is unencrypted.
+    /// Default: none.
     #[doc(alias = "tls")]
     #[doc(alias = "mtls")]
     #[cfg(feature = "tls-no-provider")]
     pub certificates: Option<crate::tls::MemberCertificates>,
-    /// Whether to communicate with members that have no secret or certificates yet. Enable this
-    /// only while migrating a running cluster to a secret or to TLS. Default: `false`.
+    /// Whether to communicate with members and clients that have no secret or certificates yet,
+    /// while a running cluster changes over to them. It does not replace this member's own. The
+    /// health report has a warning while this is set. Default: `false`.
     #[doc(alias = "unauthenticated")]
     #[doc(alias = "insecure")]
     pub accept_unproven: bool,
     /// The application's source of connections, which replaces TCP sockets. The transport then does
-    /// not bind its listening address. Default: none.
+    /// not bind its listening address, and needs a secret or certificates. Default: none.
     pub streams: Option<Streams>,
     /// The logger. Each record includes the member's id. Default: records are discarded, or go to
     /// `tracing` if that feature is enabled.
@@ -151,25 +157,25 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// Warns if the port is unauthenticated and not on a loopback address, or if peers would
-    /// refuse this member's certificate.
-    pub(super) fn warn(&self, address: SocketAddr) {
-        #[cfg(feature = "tls-no-provider")]
-        if let Some(certificates) = &self.certificates {
-            // Certificates authenticate the port, so the warning below does not apply.
-            if let Err(why) = certificates.check_as_member() {
-                slog::warn!(self.logger, "peers will refuse this member: its certificate {}", why);
-            }
-            return;
+    /// Fails if other machines may reach the port at `address`, and it would admit them all.
+    pub(super) fn check_protection(&self, address: SocketAddr) -> Result<(), TcpError> {
+        match &self.streams {
+            _ if self.has_credentials() => Ok(()),
+            None if address.ip().to_canonical().is_loopback() => Ok(()),
+            None => Err(TcpError::Unprotected { address: Some(address) }),
+            Some(streams) if streams.is_in_process => Ok(()),
+            // Whatever the application listens on, a tunnel or a proxy may feed its streams.
+            Some(_) => Err(TcpError::Unprotected { address: None }),
         }
-        // Members that are connected by in-process streams have no port that another process could
-        // reach.
-        let has_port = self.streams.as_ref().is_none_or(|streams| !streams.is_in_process);
-        if has_port && self.secret.is_none() && !address.ip().is_loopback() {
-            slog::warn!(self.logger, "the member port is unauthenticated, so any process that \
-                reaches it can pose as a member: set a secret or certificates, or keep it on a \
-                private network"; "address" => %address);
-        }
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        self.secret.is_some() || self.has_certificates()
+    }
+
+    /// Returns the proof that the hellos of outgoing connections offer.
+    pub(super) fn proof(&self) -> Option<Proof> {
+        self.secret.as_ref().map(|_| Proof::Noise)
     }
 
     pub(crate) fn has_certificates(&self) -> bool {
@@ -190,14 +196,16 @@ impl TcpOptions {
         self.secret.iter().chain(&self.accepted_secrets)
     }
 
+    pub(super) fn is_member_secret(&self, candidate: &ClusterSecret) -> bool {
+        self.member_secrets().any(|secret| secret.is_same(candidate))
+    }
+
     fn check_secrets(&self) -> Result<(), TcpError> {
         let has_others = !self.accepted_secrets.is_empty() || !self.client_secrets.is_empty();
         if has_others && self.secret.is_none() {
             return Err(TcpError::NoMemberSecret);
         }
-        let is_of_members =
-            |candidate| self.member_secrets().any(|secret| secret.is_same(candidate));
-        if self.client_secrets.iter().any(is_of_members) {
+        if self.client_secrets.iter().any(|secret| self.is_member_secret(secret)) {
             return Err(TcpError::SharedClientSecret);
         }
         Ok(())
@@ -242,6 +250,23 @@ pub enum TcpError {
     Listen {
         /// The underlying error. It names the address if that is in use, not local or privileged.
         source: io::Error,
+    },
+    /// Other machines may reach the member, and it has neither a secret nor certificates. Give all
+    /// members [a secret](crate::manual::securing#a-secret).
+    #[error(
+        "{} needs a secret or certificates, or anyone who reaches it could read, change and join \
+         the cluster. Run `openssl rand -hex 32 > secret` once, copy that file to all members, and \
+         add `.secret(quorate::tcp::ClusterSecret::from_file(\"secret\")?)` to the builder, or set \
+         `TcpOptions::secret`. If the cluster already runs without one, roll it out together with \
+         `.accept_unproven(true)`, and then remove that",
+        address.map_or("a member on the application's `Streams`".to_owned(), |address| {
+            format!("the member port {address}")
+        })
+    )]
+    #[non_exhaustive]
+    Unprotected {
+        /// The listen address, or `None` with [`Streams`].
+        address: Option<SocketAddr>,
     },
     /// A thread could not be started. Raise the process's limits on threads and open files.
     #[error("failed to start the transport thread: {source}")]

@@ -153,6 +153,10 @@ impl Peer {
         &self.status
     }
 
+    pub(super) fn is_unencrypted(&self) -> bool {
+        matches!(&self.state, State::Connected(connection) if !connection.stream.is_encrypted())
+    }
+
     /// Takes the result of a discovery request, once there is one.
     pub(super) fn take_response(
         &mut self,
@@ -385,14 +389,13 @@ impl Peer {
         local: &LocalContext,
         now: Duration,
     ) -> Result<(), DialFault> {
-        let has_secret = local.options.secret.is_some();
         let hello = Hello {
             cluster: local.cluster,
             from: local.id,
             to: self.status.peer,
             // This side reads returned frames.
             accepts_frames: true,
-            has_secret,
+            proof: local.options.proof(),
             is_member: true,
         };
         let handshake =

@@ -47,6 +47,8 @@ pub(super) struct RemoteConnections {
     connections: HashMap<usize, RemoteConnection, FixedState>,
     /// The number of connections from each IP address that has any.
     by_address: HashMap<IpAddr, usize, FixedState>,
+    /// The source addresses of the connections without encryption, by socket number.
+    pub(super) unencrypted: BTreeMap<usize, IpAddr>,
     /// The connections that may have work to do, so that a turn need not visit thousands of idle
     /// ones.
     touched: Vec<usize>,
@@ -95,8 +97,7 @@ pub(super) struct AcceptedClient {
     pub(super) number: usize,
     pub(super) stream: Stream,
     pub(super) address: SocketAddr,
-    /// The first bytes to send to the client.
-    pub(super) welcome: Vec<u8>,
+    pub(super) has_member_credentials: bool,
 }
 
 impl RemoteConnections {
@@ -143,7 +144,10 @@ impl RemoteConnections {
         local: &LocalContext,
         now: Duration,
     ) {
-        let AcceptedClient { number, stream, address, welcome } = accepted_client;
+        let AcceptedClient { number, stream, address, has_member_credentials } = accepted_client;
+        if !stream.is_encrypted() {
+            self.unencrypted.insert(number, address.ip());
+        }
         let identities = connection_identities(&stream, address);
         debug!(local.options.logger, "a client has connected"; "address" => %address,
             "identities" => ?identities);
@@ -153,7 +157,7 @@ impl RemoteConnections {
             identities: identities.clone(),
             partial_frame: BytesMut::new(),
             backlog: ConnectionBacklog::default(),
-            out: welcome,
+            out: Vec::new(),
             written: 0,
             last_received: now,
             is_touched: false,
@@ -166,6 +170,9 @@ impl RemoteConnections {
         self.connection_events
             .push((number as u64, ConnectionEvent::Connected(with_superuser(identities, local))));
         self.connection_events.push((number as u64, ConnectionEvent::Address(address.to_string())));
+        if has_member_credentials {
+            self.connection_events.push((number as u64, ConnectionEvent::MemberCredentials));
+        }
     }
 
     /// Reads requests and writes responses, a bounded amount. Returns whether work remains, and the
@@ -258,6 +265,7 @@ impl RemoteConnections {
     }
 
     fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
+        self.unencrypted.remove(&number);
         let Some(mut connection) = self.connections.remove(&number) else { return };
         if let Entry::Occupied(mut count) = self.by_address.entry(connection.address.ip()) {
             *count.get_mut() -= 1;

@@ -8,12 +8,14 @@ use std::io::{self, Write as _};
 
 use super::{
     dialing::fill,
-    hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
+    hello::{HELLO_BYTES, Hello, Proof, TcpRefusal, WELCOME_BYTES, Welcome},
     network::LocalContext,
+    noise::{self, OFFER_BYTES, Prologue},
     options::TcpOptions,
-    secret::{CHALLENGE_BYTES, PROOF_BYTES, Transcript, challenge},
+    plain_proof::{self, PROOF_BYTES, Transcript},
+    secret::{CHALLENGE_BYTES, ClusterSecret, challenge},
 };
-use crate::net::Stream;
+use crate::net::{Sealed, Stream};
 
 /// The state of an incoming handshake.
 #[derive(Debug, Default)]
@@ -24,6 +26,28 @@ pub(super) struct Responder {
     challenge: Option<[u8; CHALLENGE_BYTES]>,
     /// The bytes of the proof that have arrived so far.
     proof: Vec<u8>,
+}
+
+/// A handshake that ends with a welcome, if the connection is admitted.
+#[derive(Debug)]
+pub(super) struct Acceptance {
+    /// The welcome, and this side's proof of the secret.
+    reply: Vec<u8>,
+    sealed: Option<Sealed>,
+    /// Whether the initiator has shown the credentials of a member, and no weaker ones.
+    pub(super) has_member_credentials: bool,
+}
+
+impl Acceptance {
+    /// Completes the handshake.
+    pub(super) fn send(self, stream: &mut Stream) -> io::Result<()> {
+        // This cannot block, because the send buffer of a new socket has room for the handshake.
+        stream.write_all(&self.reply)?;
+        if let Some(sealed) = self.sealed {
+            stream.seal(sealed);
+        }
+        Ok(())
+    }
 }
 
 /// The reason for which a handshake is refused.
@@ -68,69 +92,96 @@ impl Responder {
         let checked = hello.check(local.cluster, local.id, local.discovery_receiver());
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
-        if let Some(certificates) = &local.options.certificates {
-            // TLS has verified only the issuer. A client's certificate from the same CA must not
-            // pass for a member's.
-            let shown = stream.certificate();
-            let is_certified =
-                || shown.is_some_and(|certificate| certificates.is_member(certificate));
-            if stream.is_tls() && hello.is_member && !is_certified() {
-                let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
-                let claimed = format!("{hello}, as {subject}");
-                return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
-            }
+        if hello.is_member && has_member_certificate(stream, &local.options) == Some(false) {
+            let subject = stream.certificate().and_then(crate::tls::subject).unwrap_or_default();
+            let claimed = format!("{hello}, as {subject}");
+            return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
         }
         Ok(Some(hello))
     }
 
-    /// Challenges the sender of `hello` if a secret is required. Returns the encoded welcome once
-    /// the sender is authenticated. With a secret, an HMAC follows the welcome, which proves that
-    /// this side knows the secret too.
+    /// Challenges the sender of `hello` if a secret is required. Returns `None` until the sender is
+    /// authenticated.
     pub(super) fn authenticate(
         &mut self,
         hello: &Hello,
         stream: &mut Stream,
         local: &LocalContext,
-    ) -> Result<Option<Vec<u8>>, Rejection> {
+    ) -> Result<Option<Acceptance>, Rejection> {
         let options = &local.options;
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
         // No proof is needed if this member has no secret, or accepts peers that have none yet
         // while the cluster introduces one.
-        if options.secret.is_none() || (!hello.has_secret && options.accept_unproven) {
+        if options.secret.is_none() || (hello.proof.is_none() && options.accept_unproven) {
             check_unproven_client(hello, stream, options)?;
-            return Ok(Some(welcome.to_vec()));
+            let has_member_credentials = has_member_certificate(stream, options) == Some(true);
+            let reply = welcome.to_vec();
+            return Ok(Some(Acceptance { reply, sealed: None, has_member_credentials }));
         }
-        if !hello.has_secret {
-            return Err(Rejection::of(hello, TcpRefusal::Unproven));
-        }
+        // The hello alone decides the kind of proof, and every proof covers the hello. So an
+        // initiator that asks for Noise cannot be made to do without it.
+        let (magic, proof_bytes) = match hello.proof {
+            Some(Proof::Noise) => (noise::CHALLENGE_MAGIC, OFFER_BYTES),
+            Some(Proof::Plain) => (plain_proof::CHALLENGE_MAGIC, PROOF_BYTES),
+            None => return Err(Rejection::of(hello, TcpRefusal::Unproven)),
+        };
         let challenge = match self.challenge {
             Some(challenge) => challenge,
             None => {
-                let challenge = challenge()?;
+                let challenge = challenge(magic)?;
                 // This cannot block, because the send buffer of a new socket has room for the
                 // challenge.
                 stream.write_all(&challenge)?;
                 *self.challenge.insert(challenge)
             }
         };
-        fill(stream, &mut self.proof, PROOF_BYTES)?;
-        let Some(&bytes) = self.hello.first_chunk() else { return Ok(None) };
-        let Some(&proof) = self.proof.first_chunk() else { return Ok(None) };
-        // Several secrets are accepted during a rotation, and for clients.
-        let mut refusal = TcpRefusal::Unproven;
-        // The proof covers the hello, so the proof of a client cannot be reused for a member.
+        if !fill(stream, &mut self.proof, proof_bytes)? {
+            return Ok(None);
+        }
+
+        let encoded = *self.hello.first_chunk().expect("the hello has been read");
+        let prologue = Prologue { hello: encoded, challenge };
+        // Several secrets are accepted during a rotation, and for clients. The proof covers the
+        // hello, so that of a client cannot be reused for a member.
         for secret in options.secrets_for(hello) {
-            match secret.check(&bytes, &challenge, &proof) {
-                Ok(()) => {
-                    let mac = secret
-                        .sign_welcome(&Transcript { hello: bytes, challenge, proof }, &welcome);
-                    return Ok(Some([&welcome[..], &mac].concat()));
-                }
-                Err(error) => refusal = error,
+            if let Some((proof, sealed)) = self.check_proof(&prologue, secret, &welcome)? {
+                let has_member_credentials = options.is_member_secret(secret)
+                    && has_member_certificate(stream, options) != Some(false);
+                let reply = [&welcome[..], &proof].concat();
+                return Ok(Some(Acceptance { reply, sealed, has_member_credentials }));
             }
         }
-        Err(Rejection::of(hello, refusal))
+        Err(Rejection::of(hello, TcpRefusal::Unproven))
     }
+
+    /// If the complete proof is one of `secret`, returns this side's proof, and any keys.
+    fn check_proof(
+        &self,
+        prologue: &Prologue,
+        secret: &ClusterSecret,
+        welcome: &[u8; WELCOME_BYTES],
+    ) -> io::Result<Option<(Vec<u8>, Option<Sealed>)>> {
+        let Prologue { hello, challenge } = *prologue;
+        if challenge.starts_with(noise::CHALLENGE_MAGIC) {
+            let offer = self.proof.first_chunk().expect("the offer has been read");
+            let answered = prologue.answer(secret, offer, welcome)?;
+            return Ok(answered.map(|(answer, sealed)| (answer.to_vec(), Some(sealed))));
+        }
+        let proof = *self.proof.first_chunk().expect("the proof has been read");
+        let sign = |()| secret.sign_welcome(&Transcript { hello, challenge, proof }, welcome);
+        Ok(secret.check(&hello, &challenge, &proof).ok().map(sign).map(|mac| (mac, None)))
+    }
+}
+
+/// Returns whether the initiator's certificate is that of a member, or `None` without TLS. TLS has
+/// verified only the issuer, which may have signed the certificates of clients too.
+fn has_member_certificate(stream: &Stream, options: &TcpOptions) -> Option<bool> {
+    #[cfg(feature = "tls-no-provider")]
+    if let Some(certificates) = options.certificates.as_ref().filter(|_| stream.is_tls()) {
+        return Some(stream.certificate().is_some_and(|shown| certificates.is_member(shown)));
+    }
+    let _ = (stream, options);
+    None
 }
 
 /// Refuses a client that has no credentials and has connected to an address that requires them.

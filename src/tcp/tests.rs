@@ -13,6 +13,7 @@
 mod addresses;
 mod authentication;
 mod distance;
+mod encryption;
 mod many_clients;
 mod refusals;
 mod setup;
@@ -147,7 +148,7 @@ fn the_close_of_a_connection_is_reported_to_the_inbox() {
     until("the close is reported", || b.arrived.inbox.take_disconnected() == [node(1)]);
 }
 
-/// The initiator of a handshake, driven step by step by the test.
+/// The initiator of a handshake as release 0.9 makes it, driven step by step by the test.
 struct Initiator {
     stream: TcpStream,
     hello: [u8; hello::HELLO_BYTES],
@@ -163,9 +164,9 @@ impl Initiator {
 
     fn start_on(mut stream: TcpStream, to: NodeId, is_member: bool) -> Self {
         let (cluster, from) = (cluster(), node(77));
+        let proof = Some(hello::Proof::Plain);
         let hello =
-            hello::Hello { cluster, from, to, accepts_frames: false, has_secret: true, is_member }
-                .encode();
+            hello::Hello { cluster, from, to, accepts_frames: false, proof, is_member }.encode();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello).unwrap();
         Self { stream, hello }
@@ -180,7 +181,7 @@ impl Initiator {
     fn is_challenged(&self) -> bool {
         let mut magic = [0; 4];
         self.stream.peek(&mut magic).unwrap();
-        magic == *secret::CHALLENGE_MAGIC
+        magic == *plain_proof::CHALLENGE_MAGIC
     }
 
     /// Answers the challenge, and checks that a welcome proves the same secret.
@@ -193,12 +194,12 @@ impl Initiator {
             self.stream.read_exact(&mut challenge).unwrap();
             let proof = secret.prove(&self.hello, &challenge).unwrap();
             self.stream.write_all(&proof).unwrap();
-            transcript = Some(secret::Transcript { hello: self.hello, challenge, proof });
+            transcript = Some(plain_proof::Transcript { hello: self.hello, challenge, proof });
         }
         let mut welcome = [0; hello::WELCOME_BYTES];
         self.stream.read_exact(&mut welcome).unwrap();
         hello::Welcome::decode(&welcome).unwrap().verdict?;
-        let mut sum = [0; secret::HMAC_BYTES];
+        let mut sum = [0; plain_proof::HMAC_BYTES];
         self.stream.read_exact(&mut sum).unwrap();
         assert!(secret.verify_welcome(&transcript.unwrap(), &welcome, &sum));
         Ok(())

@@ -8,6 +8,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{Certificates, TlsError, files::PemFiles};
+use crate::wal::{Fs as _, OsFs};
 
 /// A builder for [`Certificates`] that restricts protocol versions or cipher suites.
 ///
@@ -80,7 +81,12 @@ impl CertificatesBuilder {
     ///
     /// Fails like [`Certificates::from_files`], and with [`TlsError::NoCipherSuite`] if the
     /// restrictions leave no cipher suite.
-    pub fn load(self) -> Result<Certificates, TlsError> {
+    pub fn load(mut self) -> Result<Certificates, TlsError> {
+        // A reload must find the same files, whatever the working directory becomes.
+        for path in [&mut self.certificate, &mut self.key].into_iter().chain(&mut self.authorities)
+        {
+            *path = OsFs.absolute(path);
+        }
         // The files are remembered, so that they can be reloaded when they change.
         let files = PemFiles::new(self);
         let current = Arc::new(Mutex::new(files.read()?));

@@ -2,16 +2,20 @@
 
 use std::path::Path;
 
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls_pki_types::{
+    CertificateDer, PrivateKeyDer,
+    pem::{self, PemObject},
+};
 
 use super::TlsError;
+use crate::small_file::path_to_show;
 
 /// Reads all certificates in a file, which must have at least one.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "certificate", why };
+    let wrong = |why: String| TlsError::File { path: path_to_show(path), what: "certificate", why };
     let text = read(path).map_err(wrong)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let found = found.map_err(|error| wrong(error.to_string()))?;
+    let found = found.map_err(|error| wrong(explain(&error)))?;
     if found.is_empty() {
         return Err(wrong("no PEM certificate section found".to_owned()));
     }
@@ -20,12 +24,25 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Reads the first private key in a file.
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "private key", why };
+    let wrong = |why: String| TlsError::File { path: path_to_show(path), what: "private key", why };
     let text = read(path).map_err(wrong)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let is_encrypted = ENCRYPTION_MARKERS.iter().any(|marker| text.contains(marker));
-        wrong(if is_encrypted { ENCRYPTED.to_owned() } else { error.to_string() })
+        wrong(if is_encrypted { ENCRYPTED.to_owned() } else { explain(&error) })
     })
+}
+
+/// Describes an error of the parser, whose own text can quote a line, and so a whole key.
+fn explain(error: &pem::Error) -> String {
+    let why = match error {
+        pem::Error::NoItemsFound => "the file has no such PEM section",
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "a PEM section has lost its line breaks or its end: BEGIN and END each need a line of \
+             their own, so quote the variable in `echo \"$KEY\"`, and use `|` in YAML"
+        }
+        _ => "a PEM section is not valid Base64: copy the file again",
+    };
+    why.to_owned()
 }
 
 /// Reads a file as PEM text. The error is a description, with a remedy if the file has a known

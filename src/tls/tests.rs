@@ -168,6 +168,28 @@ fn sections_without_a_line_break_between_them_are_read() {
 }
 
 #[test]
+fn no_error_quotes_a_key_that_is_flattened_cut_or_given_in_place_of_its_path() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write(&["member.a"], "one", 2040);
+    let text = std::fs::read_to_string(&key).unwrap();
+    let lines: Vec<&str> = text.lines().collect();
+    let check = |certificate: &Path, key: &Path, cause: &str| {
+        let error = Certificates::from_files(certificate, key, &authorities).unwrap_err();
+        let shown = format!("{error} {error:?}");
+        let as_numbers = format!("{:?}", &lines[1].as_bytes()[40..48]).replace(['[', ']'], "");
+        assert!(!shown.contains(&lines[1][40..48]) && !shown.contains(&as_numbers), "{shown}");
+        assert!(shown.contains(cause), "{shown}");
+    };
+    check(&certificate, Path::new(&text), "looks like a secret");
+    for damaged in [lines.join(" "), lines.join("\\n"), lines[..2].join(""), lines[..2].join("\n")]
+    {
+        std::fs::write(&key, damaged).unwrap();
+        check(&certificate, &key, "line breaks");
+        check(&key, &key, "line breaks");
+    }
+}
+
+#[test]
 fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["member.a"], "one", 2040);

@@ -174,7 +174,8 @@ impl Wal {
         node: NodeId,
         options: WalOptions,
     ) -> Result<(Self, Restored), WalError> {
-        open::open(fs, dir, cluster, node, options)
+        let dir = fs.absolute(dir);
+        open::open(fs, &dir, cluster, node, options)
     }
 
     /// Builds the log from the state that `open` has recovered. `manifest.snapshots` has the
@@ -285,6 +286,12 @@ impl Wal {
             Some(index) if !progress.without_snapshot => self.compact(index),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the file that the log writes to has been deleted.
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.file.is_deleted())
     }
 
     /// Returns the next maintenance task to run on a background thread, or `None` if none is due.
@@ -529,6 +536,10 @@ impl Wal {
             .write_at(bytes, active.offset)
             .map_err(|error| WalError::io("write", &path(), error))?;
         active.file.sync_data().map_err(|error| WalError::io("sync", &path(), error))?;
+        // Writes to a deleted file succeed, but no restart finds them.
+        if active.file.is_deleted() {
+            return Err(WalError::Missing { file: path() });
+        }
 
         active.offset += bytes.len() as u64;
         // The newest batch has a weight of one eighth.

@@ -89,7 +89,8 @@ pub struct ListenerOptions {
     /// The maximum time that [`Listener::stop`](crate::zookeeper::Listener::stop) waits for
     /// requests in flight. Default: 3 s.
     pub drain_max: Duration,
-    /// The enabled four-letter words. Others are refused. Default: all.
+    /// The enabled four-letter words. Others are refused. Default: all but `dump`, `wchc` and
+    /// `wchp`, which show paths to anyone, whatever their ACLs.
     pub words: BTreeSet<Word>,
     /// The member addresses to publish in `/zookeeper/config`. A listener always writes the address
     /// of its own member, and writes those of other members only if they have no entry yet, or
@@ -141,7 +142,7 @@ impl Default for ListenerOptions {
             connections_of_address_max: 10_000,
             held_bytes_max: 1 << 30,
             drain_max: Duration::from_secs(3),
-            words: Word::ALL.iter().copied().collect(),
+            words: Word::ALL.iter().copied().filter(|word| !word.shows_paths()).collect(),
             servers: BTreeMap::new(),
             #[cfg(feature = "tls-no-provider")]
             secure: None,

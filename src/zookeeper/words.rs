@@ -96,6 +96,10 @@ impl Word {
         Some(words)
     }
 
+    pub(super) fn shows_paths(self) -> bool {
+        matches!(self, Self::Dump | Self::Wchc | Self::Wchp)
+    }
+
     /// Returns whether the listener can answer without the member's status, even with no leader.
     pub(super) fn is_local(self) -> bool {
         matches!(self, Self::Ruok | Self::Envi | Self::Gtmk)

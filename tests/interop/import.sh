@@ -27,7 +27,7 @@ client=import
 . ./check.sh
 import() {
     said=$(timeout "$1" "$INTEROP_IMPORT" --from "127.0.0.1:$port" --to "$2" --window 64 \
-        --from-auth digest:super:test --to-auth digest:super:test 2>&1) || said+=" (status $?)"
+        --user super --password-file <(echo test) 2>&1) || said+=" (status $?)"
 }
 
 import 0.4 "$1"

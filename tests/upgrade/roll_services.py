@@ -59,6 +59,12 @@ class Cluster:
         self.members = {}
         self.processes = []
         self.counts = []
+        self.password = f"{self.data.name}/password"
+        with open(self.password, "w") as file:
+            file.write("the password of the superuser")
+
+    def command(self, build, addresses):
+        return Command(build, addresses, "--user", "admin", "--password-file", self.password)
 
     def __enter__(self):
         for index in MEMBERS:
@@ -83,7 +89,7 @@ class Cluster:
 
     def start(self, index, build, **options):
         command = [f"{build}/service", self.addresses[index], f"{self.data.name}/{index}", ",".join(self.addresses)]
-        environment = {**os.environ, "PROBES": self.probes[index]}
+        environment = {**os.environ, "PROBES": self.probes[index], "ADMIN_PASSWORD_FILE": self.password}
         environment.pop("SECRET_FILE", None)
         self.members[index] = self.spawn(command, env=environment, **options)
         threading.Thread(target=self.read_counts, args=(self.members[index],), daemon=True).start()
@@ -157,7 +163,7 @@ def release(holders):
 def finish(cluster: Cluster, old_rules: str, new_rules: str, old: str, new: str) -> None:
     """Finishes the upgrade of a cluster in which only the last member is old."""
     last = MEMBERS[-1]
-    commands = [Command(new, [address]) for address in cluster.addresses]
+    commands = [cluster.command(new, [address]) for address in cluster.addresses]
     has_new_rules = new_rules != old_rules
     cluster.wait_healthy()
     if has_new_rules:
@@ -208,7 +214,7 @@ def main(old_rules: str, new_rules: str, old: str, new: str) -> None:
                 Command(old, cluster.addresses).expect_rules(old_rules)
                 print(f"member {index} runs the {name} release; counted to {max(cluster.counts)}", flush=True)
         release(holders)
-        Command(new, cluster.addresses).expect_finish(old_rules, old_rules)
+        cluster.command(new, cluster.addresses).expect_finish(old_rules, old_rules)
 
     with Cluster(old) as cluster:
         builds = [old for _ in MEMBERS]

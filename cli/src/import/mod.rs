@@ -14,12 +14,12 @@ use clap::Args;
 use quorate::NodeId;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, read_password},
     console,
     failure::Failure,
     platform, properties,
     serve::{
-        server::{self, Named, listen::look_up},
+        server::{self, Named, listen::look_up, trust::SECRET_STEPS},
         zoo_cfg::ZooCfg,
     },
 };
@@ -31,6 +31,12 @@ use importer::{ends::Source, files};
 pub(crate) struct Import {
     #[command(flatten)]
     importer: importer::Options,
+    /// User at --from, if that is not the one in --user; requires --from-password-file
+    #[arg(long, value_name = "NAME", requires = "from_password_file")]
+    from_user: Option<String>,
+    /// File with the password for --from-user
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    from_password_file: Option<PathBuf>,
     /// Data directory to create instead of writing to --to [zoo.cfg: dataDir, plus /quorate]
     #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
@@ -49,8 +55,13 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
-        let Self { mut importer, data, id, cluster_name, jute_maxbuffer } = self;
+        let Self { mut importer, data, id, cluster_name, jute_maxbuffer, .. } = self;
         importer.policy.check().map_err(Failure::usage)?;
+        importer.to_login = cluster.login()?.map(|(user, password)| format!("{user}:{password}"));
+        importer.from_login = match self.from_user.zip(self.from_password_file) {
+            Some((user, file)) => Some(format!("{user}:{}", read_password(&file)?)),
+            None => importer.to_login.clone(),
+        };
         if importer.to.is_some() {
             return importer.run().map_err(Failure::failed);
         }
@@ -58,10 +69,18 @@ impl Import {
         // way.
         let mut options =
             server::Options { id, data, cluster_name, jute_maxbuffer, ..Default::default() };
+        options.secret_file.clone_from(&cluster.secret_file);
+        options.certificate.clone_from(&cluster.certificate);
         if let Some(file) = &cluster.config {
             // No key of the file is ignored, and the options above take precedence over it.
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
+            // The operator must learn of this before stopping ZooKeeper, and not from `serve`.
+            options.check_member_port().map_err(Failure::usage)?;
+        } else if !options.has_member_credentials() {
+            console::log(format_args!(
+                "note: the servers of an ensemble need a secret or certificates. {SECRET_STEPS}"
+            ));
         }
         let Some((id, data)) = options.id.zip(options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));

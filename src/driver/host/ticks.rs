@@ -104,7 +104,7 @@ impl Host {
         self.renew_permission(now.mono);
     }
 
-    /// Passes the reachability of peers and the expiry of certificates to the node, if that is due.
+    /// Passes the state of the connections and the expiry of certificates to the node, if that is due.
     fn update_peers(&mut self, now: Duration) {
         if now < self.next_peers_update {
             return;
@@ -119,6 +119,7 @@ impl Host {
             }
         }
         self.node.set_peers(peers);
+        self.node.set_transport_warnings(self.transport.warnings());
         self.node.set_certificates(self.shared.mailbox.certificates());
     }
 

@@ -46,7 +46,7 @@ impl StoreDir {
     pub fn new(fs: Arc<dyn Fs>, path: &Path, cluster: ClusterId) -> Self {
         // Streaming the entries keeps a restart from loading the whole log into memory.
         let options = Box::new(|| WalOptions { stream_entries: true, ..WalOptions::default() });
-        Self { fs, path: path.to_owned(), cluster, options }
+        Self { path: fs.absolute(path), fs, cluster, options }
     }
 
     /// Opens the store of the server of `id`, under the member id that it has last taken. Creates a

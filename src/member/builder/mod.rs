@@ -186,8 +186,8 @@ impl Builder {
 
 /// # Required options, and starting
 impl Builder {
-    /// Sets the data directory, which is created if necessary. An instance that has lost its
-    /// directory rejoins the cluster.
+    /// Sets the data directory, which is created if necessary. A relative path is resolved once, by
+    /// [`start`](Self::start). An instance that has lost its directory rejoins the cluster.
     pub fn data(mut self, dir: impl Into<PathBuf>) -> Self {
         self.fs = Arc::new(OsFs);
         self.is_on_disk = true;
@@ -223,6 +223,7 @@ impl Builder {
     pub fn start(mut self) -> Result<Member, MemberError> {
         self = self.with_implied_options()?;
         self.check()?;
+        self.data = self.fs.absolute(&self.data);
 
         let cluster = ClusterId::named(&self.cluster);
         // The nonce identifies this process in probes, whether or not it has a member id.

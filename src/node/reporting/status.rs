@@ -511,6 +511,7 @@ impl Node {
         let mut own_warnings: Vec<String> =
             self.certificates.iter().filter_map(|certificate| certificate.warning(now)).collect();
         own_warnings.extend(self.outdated_peers_warning());
+        own_warnings.extend_from_slice(&self.transport_warnings);
         Status {
             id: self.config.id,
             incarnation: self.admission.incarnation(),

@@ -320,6 +320,7 @@ impl Node {
             counts: crate::node::reporting::counts::Counts::default(),
             elections: Default::default(),
             certificates: Vec::new(),
+            transport_warnings: Vec::new(),
             #[cfg(feature = "driver")]
             local_load: crate::request::Load::default(),
             ended: None,

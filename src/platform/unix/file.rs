@@ -97,6 +97,11 @@ pub(crate) fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
+/// Returns whether the system reports that no directory has an entry for `file`.
+pub(crate) fn lacks_links(file: &File) -> bool {
+    rustix::fs::fstat(file).is_ok_and(|stat| stat.st_nlink == 0)
+}
+
 /// Returns the device and the inode of a file.
 pub(crate) fn identity(file: &File) -> io::Result<[u64; 2]> {
     let metadata = file.metadata()?;

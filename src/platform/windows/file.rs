@@ -69,6 +69,11 @@ pub(crate) fn lock(file: &File) -> io::Result<()> {
     retry(UNLOCK_TIMEOUT, is_locked, || Ok(fs4::FileExt::try_lock(file)?))
 }
 
+/// Returns `false`, because the standard library has no stable access to the number of links.
+pub(crate) fn lacks_links(_: &File) -> bool {
+    false
+}
+
 /// Fails, because the standard library has no stable access to a file's id.
 pub(crate) fn identity(_: &File) -> io::Result<[u64; 2]> {
     Err(io::ErrorKind::Unsupported.into())

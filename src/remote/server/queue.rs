@@ -21,6 +21,9 @@ pub(crate) enum ConnectionEvent {
     Connected(Identities),
     /// The address of the client, for the list of a member's clients and their load.
     Address(String),
+    /// The client has shown a secret or a certificate with which it could join as a member.
+    #[cfg_attr(not(feature = "tcp"), allow(dead_code, reason = "only TCP checks credentials"))]
+    MemberCredentials,
     /// The client has logged in. These are all of its identities from now on.
     Authenticated(Identities),
     Message(Box<ClientMessage>),

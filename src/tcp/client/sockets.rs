@@ -224,7 +224,7 @@ impl Sockets {
             match connecting.step(*timeout, &self.registration, now) {
                 Ok(Progress::Waiting(timeout_at)) => return Ok((dial, timeout_at)),
                 Ok(Progress::Connected(stream, address)) => {
-                    let hello = client_hello(self.options.secret.is_some());
+                    let hello = client_hello(&self.options);
                     // A client that has certificates always uses TLS.
                     let omits_tls = false;
                     let handshake =
@@ -302,14 +302,14 @@ impl Connection {
 
 /// Returns the first message of a client's handshake. It names neither a cluster nor a member, so
 /// it has placeholders for those ids, which the member does not check.
-fn client_hello(has_secret: bool) -> Hello {
+fn client_hello(options: &TcpOptions) -> Hello {
     Hello {
         cluster: ClusterId::from_bytes([0; 16]),
         from: ANY_NODE,
         to: ANY_NODE,
         // This flag applies only to connections between members.
         accepts_frames: false,
-        has_secret,
+        proof: options.proof(),
         is_member: false,
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Returns the options of a member that requires the secret `text`.
-fn secret(text: &str) -> TcpOptions {
+pub(super) fn secret(text: &str) -> TcpOptions {
     let secret = Some(ClusterSecret::new(text).expect("long enough"));
     TcpOptions { secret, ..patient() }
 }
@@ -146,18 +146,32 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
 }
 
 #[test]
-fn an_exposed_port_and_refused_peers_are_logged() {
+fn only_a_port_that_no_other_machine_reaches_may_lack_credentials() {
+    let ours = || secret("0123456789abcdef");
+    let streamed = |options| TcpOptions { streams: Some(Streams::new(|_, _| {})), ..options };
+    // These addresses are only passed to the check, and are never bound.
+    let check = |options: TcpOptions, address: &str| {
+        options.check_protection(address.parse().unwrap()).map_err(|error| error.to_string())
+    };
+    for address in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+        assert_eq!(check(patient(), address), Ok(()));
+        assert!(check(streamed(patient()), address).unwrap_err().contains("`Streams`"));
+    }
+    for address in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1"] {
+        assert_eq!((check(ours(), address), check(streamed(ours()), address)), (Ok(()), Ok(())));
+        for options in [patient(), changing(patient())] {
+            let why = check(options, address).unwrap_err();
+            assert!(why.contains(address) && why.contains("openssl rand -hex 32"), "{why}");
+        }
+    }
+    let bound = TcpTransport::bind(node(1), cluster(), "0.0.0.0:0", Inbox::new());
+    assert!(matches!(bound, Err(TcpError::Unprotected { address: Some(_) })), "{bound:?}");
+}
+
+#[test]
+fn refused_peers_are_logged() {
     let logged = LogCapture::default();
-    let open = TcpOptions { logger: logged.logger(), ..patient() };
-    // These addresses are only passed to the check for a warning, and are never bound.
-    let [loopback, reachable] = ["127.0.0.1:7001", "192.0.2.1:7001"].map(|it| it.parse().unwrap());
-    open.warn(loopback);
     let ours = TcpOptions { logger: logged.logger(), ..secret("0123456789abcdef") };
-    ours.warn(reachable);
-    assert_eq!(logged.text(), "");
-    open.warn(reachable);
-    let text = logged.text();
-    assert!(text.contains("can pose as a member") && text.contains("192.0.2.1:7001"), "{text}");
     assert_refused(patient(), ours, Some(TcpRefusal::Unproven));
     let text = logged.text();
     let transcript: Vec<_> = text.lines().filter(|it| it.contains("connection refused")).collect();

@@ -89,14 +89,8 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
     drop(network);
     for (from, mut stream) in started {
         let (cluster, to) = (cluster(), node(2));
-        let hello = hello::Hello {
-            cluster,
-            from,
-            to,
-            accepts_frames: false,
-            has_secret: false,
-            is_member: true,
-        };
+        let hello =
+            hello::Hello { cluster, from, to, accepts_frames: false, proof: None, is_member: true };
         stream.write_all(&hello.encode()).unwrap();
         let mut welcome = [0; hello::WELCOME_BYTES];
         stream.read_exact(&mut welcome).unwrap();
@@ -120,8 +114,12 @@ fn clients_that_fall_silent_together_are_closed_over_several_turns() {
         let (socket, address) = listener.accept().unwrap();
         socket.set_nonblocking(true).unwrap();
         let stream = crate::net::Stream::new(mio::net::TcpStream::from_std(socket));
-        let client =
-            remote_connections::AcceptedClient { number, stream, address, welcome: Vec::new() };
+        let client = remote_connections::AcceptedClient {
+            number,
+            stream,
+            address,
+            has_member_credentials: false,
+        };
         clients.admit(client, local, Duration::ZERO);
     }
 

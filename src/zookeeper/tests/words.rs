@@ -38,6 +38,10 @@ fn value(text: &str, key: &str) -> String {
     line.unwrap_or_else(|| panic!("no {key} in {text}")).to_owned()
 }
 
+fn all_words() -> ListenerOptions {
+    ListenerOptions { words: Word::list("*").expect("known"), ..ListenerOptions::default() }
+}
+
 fn watched(path: &str) -> Request<'_> {
     Request::GetData(WatchedRequest { path, watch: true })
 }
@@ -65,7 +69,7 @@ fn busy_client(at: SocketAddr) -> (TcpStream, i64) {
 fn words_tell_of_the_server_its_sessions_and_their_watches() {
     let driver = driver();
     let data_dir = Some("/var/data".into());
-    let listener = listener(&driver, ListenerOptions { data_dir, ..ListenerOptions::default() });
+    let listener = listener(&driver, ListenerOptions { data_dir, ..all_words() });
     settle(&driver);
     let at = listener.local_addr();
     let (socket, session) = busy_client(at);
@@ -161,6 +165,18 @@ fn a_monitor_gets_the_values_of_mntr_and_is_not_ready_before_the_system_znodes()
 }
 
 #[test]
+fn by_default_no_word_shows_a_path() {
+    let driver = driver();
+    let listener = listener(&driver, ListenerOptions::default());
+    settle(&driver);
+    let _client = busy_client(listener.local_addr());
+    for asked in Word::ALL {
+        let text = word(listener.local_addr(), asked.letters());
+        assert!(!text.lines().any(|line| ["/a", "/a/eph"].contains(&line.trim())), "{text}");
+    }
+}
+
+#[test]
 fn words_that_are_not_allowed_are_refused() {
     let driver = driver();
     let words = Word::list("srvr, isro").expect("known");
@@ -204,7 +220,7 @@ fn without_a_leader_only_those_are_answered_that_ask_nobody() {
     // The second founder never starts, so there is no leader.
     let config = Config::founding(ClusterId::named("zk"), id(1), [id(1), id(2)]).build();
     let driver = member(&MemoryNetwork::new(), config.expect("valid"));
-    let listener = listener(&driver, ListenerOptions::default());
+    let listener = listener(&driver, all_words());
     let at = listener.local_addr();
     assert_eq!((word(at, "ruok"), word(at, "isro")), ("imok".into(), "null".into()));
     for asked in ["srvr", "stat", "mntr", "cons", "dump", "conf", "wchs", "crst", "hash", "dirs"] {
@@ -286,7 +302,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
         &switchboard,
         Config::founding(cluster, id(1), [id(1)]).found_at_once(true).build().expect("valid"),
     );
-    let mut options = ListenerOptions::default();
+    let mut options = all_words();
     options.servers.insert(id(1), ServerAddress::new("a:2888").client("a:2181"));
     let listener = listener(&first, options.clone());
     settle(&first);

@@ -66,8 +66,8 @@ impl fmt::Display for Error {
         match self {
             Self::Lost => f.write_str("the connection was lost"),
             Self::Refused(_) if self.is(ErrorCode::NoAuth) => f.write_str(
-                "permission denied (NoAuth): authenticate as a superuser with --from-auth and \
-                 --to-auth",
+                "permission denied (NoAuth): authenticate as a superuser with --user and \
+                 --password-file",
             ),
             Self::Refused(code) => match ErrorCode::from_number(*code) {
                 Some(name) => write!(f, "the request failed with {name:?}"),
@@ -76,7 +76,7 @@ impl fmt::Display for Error {
             Self::Malformed => f.write_str("malformed response"),
             Self::MaskedAcl => f.write_str(
                 "the source hides the password hashes in its ACL: authenticate as its superuser \
-                 with --from-auth and the right password, or replace the entry with --map-acl",
+                 with --from-user and the right password, or replace the entry with --map-acl",
             ),
             Self::EphemeralTarget => f.write_str(
                 "it is an ephemeral znode in the target: stop the client that owns it there",

@@ -118,7 +118,7 @@ impl Source {
         };
         let Some(node) = node else { return Ok(None) };
         // A server hides password hashes from a client without the admin permission. It also
-        // accepts a wrong password silently, so `--from-auth` does not rule this out.
+        // accepts a wrong password silently, so a login does not rule this out.
         if matches!(self, Self::Server(_))
             && node.kind != Kind::Ephemeral
             && rights::is_masked(&node.znode.acl, &policy.map_acl(&node.znode.acl))

@@ -44,9 +44,9 @@ pub(crate) struct Options {
     /// become persistent
     #[arg(long, value_name = "HOST:PORT,..")]
     pub(crate) from: Option<String>,
-    /// Credentials for --from, such as digest:super:PASSWORD
-    #[arg(long, value_name = "SCHEME:CREDENTIALS")]
-    from_auth: Option<String>,
+    /// The `USER:PASSWORD` for `from`. It is no argument, because all users can read those.
+    #[arg(skip)]
+    pub(crate) from_login: Option<String>,
     /// dataDir of a stopped ZooKeeper to read from, or a single snapshot
     #[arg(long, value_name = "DIR")]
     pub(crate) from_data: Option<PathBuf>,
@@ -56,9 +56,9 @@ pub(crate) struct Options {
     /// Plaintext client addresses of a running cluster to write to
     #[arg(long, value_name = "HOST:PORT,..")]
     pub(crate) to: Option<String>,
-    /// Credentials for --to, such as digest:super:PASSWORD
-    #[arg(long, value_name = "SCHEME:CREDENTIALS")]
-    to_auth: Option<String>,
+    /// The `USER:PASSWORD` for `to`.
+    #[arg(skip)]
+    pub(crate) to_login: Option<String>,
     /// Subtree to copy
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = subtree)]
     pub(crate) below: String,
@@ -86,7 +86,7 @@ impl Options {
         }
         let to = self.to.as_ref().ok_or("--to is missing: name a server to write to")?;
         let from = self.source()?;
-        self.transfer(from, &connect(to, "--to-auth", self.to_auth.as_deref())?)
+        self.transfer(from, &connect(to, self.to_login.as_deref())?)
     }
 
     /// Reads the files in `--from-data`, or connects to `--from`.
@@ -96,7 +96,7 @@ impl Options {
                 Ok(Source::Files(files::read(data, self.from_log.as_deref(), &self.policy)?))
             }
             (None, Some(servers)) => {
-                Ok(Source::Server(connect(servers, "--from-auth", self.from_auth.as_deref())?))
+                Ok(Source::Server(connect(servers, self.from_login.as_deref())?))
             }
             (Some(_), Some(_)) => Err("--from and --from-data exclude each other".into()),
             (None, None) => Err("--from or --from-data is missing: name the source".into()),
@@ -152,10 +152,8 @@ impl Options {
     }
 }
 
-fn connect(servers: &str, option: &str, auth: Option<&str>) -> Result<Client, Failure> {
-    let form = || format!("{option} must have the form SCHEME:CREDENTIALS");
-    let auth = auth.map(|auth| auth.split_once(':').ok_or_else(form)).transpose()?;
-    let connected = Client::connect(servers, auth);
+fn connect(servers: &str, login: Option<&str>) -> Result<Client, Failure> {
+    let connected = Client::connect(servers, login.map(|login| ("digest", login)));
     connected.map_err(|error| format!("cannot open a session at {servers}: {error}").into())
 }
 

@@ -107,7 +107,7 @@ pub(crate) struct Options {
     pub(crate) connections_of_address: Option<usize>,
 
     // Four-letter words are ZooKeeper's monitoring commands on the client port.
-    /// Enabled four-letter words, such as srvr,mntr [default: all]
+    /// Enabled four-letter words, such as srvr,mntr [default: all but dump, wchc and wchp]
     #[arg(long, env = "QUORATE_WORDS", value_name = "WORD,..", help_heading = SECURITY)]
     #[arg(value_parser = Named(words))]
     pub(crate) words: Option<BTreeSet<Word>>,

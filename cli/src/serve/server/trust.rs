@@ -23,6 +23,30 @@ use super::{
 use crate::{console, input};
 
 impl Options {
+    /// Returns whether the servers authenticate each other, with a secret or with certificates.
+    pub(crate) fn has_member_credentials(&self) -> bool {
+        let has_certificates = self.certificate.is_some() || self.zoo_cfg.quorum_tls.is_some();
+        self.secret_file.is_some() || has_certificates && self.member_tls != Some(false)
+    }
+
+    /// Fails if the transport would refuse to listen without credentials. This comes before any
+    /// change to the data directory, and its error names the options of the command.
+    pub(crate) fn check_member_port(&self) -> Result<(), String> {
+        let Some(peer) = self.peer.as_ref().filter(|_| !self.has_member_credentials()) else {
+            return Ok(());
+        };
+        let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
+        if look_up(&peer.value).is_ok_and(|found| found.iter().all(is_loopback)) {
+            return Ok(());
+        }
+        Err(format!(
+            "the member port {} needs a secret or certificates, or anyone who reaches it could \
+             read, change and join the ensemble. {SECRET_STEPS}. If quorate already runs here \
+             without one, roll it out together with `--accept-unproven yes`, and then remove that",
+            peer.value
+        ))
+    }
+
     /// Returns the transport options that authenticate members and remote clients.
     pub(super) fn tcp_options(
         &self,
@@ -39,15 +63,13 @@ impl Options {
             .superusers
             .extend(self.super_digest.iter().map(|digest| Identity::Digest(digest.id.clone())));
         options.accept_unproven = self.accept_unproven == Some(true);
-        let is_authenticated = options.secret.is_some();
         #[cfg(feature = "tls")]
-        let is_authenticated = {
+        {
             options.certificates = self.member_certificates()?;
-            is_authenticated || options.certificates.is_some()
-        };
+        }
         // A port with a secret or certificates refuses all unproven clients, unless
         // `accept_unproven` is set, and so needs no list of addresses.
-        if !is_authenticated || options.accept_unproven {
+        if !self.has_member_credentials() || options.accept_unproven {
             options.unproven_clients_at = self.unproven_clients_at(stop)?;
         }
         Ok(options)
@@ -124,8 +146,8 @@ fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
 
 /// Reads a secret, and warns if an editor has put a byte order mark before it.
 pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
-    let bytes = input::read_small(file)
-        .map_err(|source| TcpError::SecretFile { path: file.to_owned(), source })?;
+    // The library's error does not show a secret that was given in place of its file.
+    let Ok(bytes) = input::read_small(file) else { return ClusterSecret::from_file(file) };
     if bytes.starts_with("\u{feff}".as_bytes()) {
         console::log(format_args!(
             "warning: {} starts with a byte order mark, which is part of the secret: all copies of \
@@ -139,3 +161,7 @@ pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
 fn read_secrets(files: Option<&[PathBuf]>) -> Result<Vec<ClusterSecret>, TcpError> {
     files.unwrap_or_default().iter().map(|file| read_secret(file)).collect()
 }
+
+/// The steps that give an ensemble a secret.
+pub(crate) const SECRET_STEPS: &str = "Run `openssl rand -hex 32 > secret` once, copy that file to \
+    all servers, and name it in --secret-file, or in the key quorate.secretFile of zoo.cfg";

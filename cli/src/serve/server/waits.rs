@@ -44,7 +44,7 @@ impl<'a> WaitReporter<'a> {
     fn describe(&self, waiting: &Waiting, status: &Status) -> String {
         let id = status.id;
         let add = format!(
-            "as a superuser, run `quorate members add {id}` and `quorate members promote {id}`, or \
+            "run `quorate members add {id}` and `quorate members promote {id}`, or \
              send ZooKeeper's `reconfig`"
         );
         // `Admission` means that the leader has yet to add this member as a learner.
@@ -59,7 +59,7 @@ impl<'a> WaitReporter<'a> {
             (Waiting::Admission, None) if self.options.is_observer(id) => format!(
                 "waiting to be added as an observer: the leader does so if its own configuration \
                  lists server {id}, unless that was removed. Otherwise, send ZooKeeper's \
-                 `reconfig`, or run `quorate members add {id}` as a superuser"
+                 `reconfig`, or run `quorate members add {id}`"
             ),
             // The member id differs from the server's number once the server has replaced its
             // store.

@@ -35,9 +35,6 @@ impl ZooCfg {
         let options = &self.options;
         let allows_tls = options.member_tls != Some(false);
         let has_quorum_tls = allows_tls && options.zoo_cfg.quorum_tls.is_some();
-        let has_credentials = options.secret_file.is_some()
-            || has_quorum_tls
-            || allows_tls && options.certificate.is_some();
         let applies = |restriction: &&Restriction| match restriction.scope {
             Scope::Always => true,
             Scope::ClientTls => options.secure_client.is_some(),
@@ -45,7 +42,7 @@ impl ZooCfg {
             Scope::UnauthenticatedMembers => {
                 // `peer` is the address of the member port.
                 options.peer.is_some()
-                    && (!has_credentials || options.accept_unproven == Some(true))
+                    && (!options.has_member_credentials() || options.accept_unproven == Some(true))
             }
             Scope::Http => serves_http,
         };

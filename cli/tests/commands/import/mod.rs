@@ -64,8 +64,16 @@ impl Migration {
     /// Imports the files into a running member.
     fn import_to(&self, member: &Member, options: &[&str]) -> Result<String, String> {
         let mut command = quorate();
-        command.args(["import", "--to", &member.address(), "--to-auth", SUPERUSER]);
+        command.args(["import", "--to", &member.address(), "--user", "super"]);
+        command.args(["--password-file", &self.password_file("test")]);
         run(command.arg("--from-data").arg(self.dir()).args(options))
+    }
+
+    /// Returns the path of a file with `password`. That of the superuser `super` is `test`.
+    fn password_file(&self, password: &str) -> String {
+        let file = self.dir().join(format!("{password}.password"));
+        fs::write(&file, password).unwrap();
+        file.display().to_string()
     }
 
     /// Starts a member on the store, which is new unless an import has created it.
@@ -152,8 +160,6 @@ fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in:\n{text}");
 }
 
-/// The credentials of the superuser, as `--to-auth` and `--from-auth` take them.
-const SUPERUSER: &str = "digest:super:test";
 /// The high byte with which ZooKeeper marks a znode's `owner` as a TTL. The low 40 bits then have
 /// the TTL in milliseconds.
 const TTL: i64 = 0xff << 56;

@@ -163,7 +163,8 @@ fn a_subtree_is_imported_from_files_or_from_a_server() {
     let new = Migration::new();
     let from = ["--from", &source.address(), "--below", "/a/b"];
     assert_contains(&new.import_from(&from, &[]).unwrap_err(), "/a/b/private: permission denied");
-    new.import_from(&from, &["--from-auth", SUPERUSER]).unwrap();
+    new.import_from(&from, &["--user", "super", "--password-file", &new.password_file("test")])
+        .unwrap();
     let member = new.start();
     assert_eq!(member.stat("/a/b/private"), source.stat("/a/b/private"));
     assert_eq!(member.stat("/a/b-"), None);
@@ -179,13 +180,16 @@ fn an_acl_whose_hashes_the_source_hides_is_not_copied() {
     let import =
         |options: &[&str]| Migration::new().import_from(&["--from", &source.address()], options);
     // ZooKeeper's protocol hides the hashes from a client that lacks the admin permission.
-    let wrong_password = ["--from-auth", "digest:super:wrong"];
+    let [right, wrong] = ["test", "wrong"].map(|password| old.password_file(password));
+    let login = |file| ["--from-user", "super", "--from-password-file", file];
+    let wrong_password = login(&wrong);
     // The last options give everyone that permission in the copy, but not at the source.
     for options in [&[][..], &wrong_password, &["--map-acl", "ip", "world:anyone"]] {
         let output = import(options).unwrap_err();
         assert_contains(&output, "/readable: the source hides the password hashes");
     }
-    import(&["--from-auth", SUPERUSER]).unwrap();
+    import(&[&login(&right)[..], &["--user", "super", "--password-file", &wrong]].concat())
+        .unwrap();
     import(&["--map-acl", "digest", "none"]).unwrap();
 }
 
@@ -228,4 +232,26 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
     assert_contains(&output, "but the import runs as user");
     // The group may not write, and other users have no permission at all.
     assert_eq!(fs::metadata(migration.dir().join("store")).unwrap().mode() & 0o027, 0);
+}
+
+#[test]
+fn a_missing_secret_is_reported_while_zookeeper_still_runs() {
+    let migration = Migration::of(&Snapshot::default());
+    assert_contains(&migration.import(&[]).unwrap(), "need a secret or certificates");
+
+    let running = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let file = migration.dir().join("zoo.cfg");
+    let lines = format!(
+        "dataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\nserver.1=0.0.0.0:2888:3888\n",
+        migration.dir().display().to_string().replace('\\', "/"),
+        running.local_addr().unwrap().port()
+    );
+    fs::write(&file, &lines).unwrap();
+    let config = ["--config", file.to_str().unwrap()];
+    assert_contains(&migration.import(&config).unwrap_err(), "quorate.secretFile");
+    assert_contains(&migration.import_from(&config, &[]).unwrap_err(), "quorate.secretFile");
+
+    fs::write(&file, lines + "quorate.secretFile=secret\n").unwrap();
+    migration.import(&config).unwrap();
+    assert_contains(&migration.import_from(&config, &[]).unwrap_err(), "stop the server first");
 }

@@ -54,7 +54,10 @@ fn a_standalone_server_starts_empty_only_on_request() {
     servers.start(1, &lines, &["--bootstrap-empty"]);
     servers.wait_for_voters(&[1]);
     let mut import = quorate();
-    import.args(["import", "--to-auth", "digest:super:test", "--from-data"]).arg(servers.path(1));
+    let password = servers.path(1).with_file_name("password");
+    std::fs::write(&password, "test").unwrap();
+    import.args(["import", "--user", "super", "--password-file"]).arg(password);
+    import.arg("--from-data").arg(servers.path(1));
     let output = import.arg(format!("--to=127.0.0.1:{}", servers.clients[1])).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     servers.start(1, &lines, &[]);

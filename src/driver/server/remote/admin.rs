@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::RemoteServer;
+use super::{RemoteClient, RemoteServer};
 use crate::{
     dispatch::ids::ConnectionId,
     driver::server::loads::SESSIONS_MAX,
@@ -16,10 +16,20 @@ use crate::{
     request::{AdminRequest, Caller, ClientKind, ClientLoad, SubmitError},
 };
 
+impl RemoteClient {
+    /// Returns whether the client may take a backup, and change the cluster.
+    ///
+    /// With the credentials of a member, it could join and do so anyway. ACLs still apply to its
+    /// other calls, because an application may give the same secret to all its processes.
+    pub(super) fn may_administer(&self) -> bool {
+        self.has_member_credentials || self.identities.is_super()
+    }
+}
+
 impl RemoteServer {
     /// Handles an admin request, if the client may make it.
     ///
-    /// An image requires a superuser, because it contains all data regardless of ACLs. So does a
+    /// An image is for administrators, because it contains all data regardless of ACLs. So is a
     /// leadership transfer. The load requires the admin right on the root, because it names the
     /// addresses of other clients.
     pub(super) fn admin_request(
@@ -36,7 +46,7 @@ impl RemoteServer {
                 let view = node.view_of(&Caller::Plain(client.identities.clone()));
                 view.is_ok_and(|view| view.allows(&Path::root(), Rights::ADMIN))
             }
-            AdminRequest::Image | AdminRequest::TransferLeader(_) => client.identities.is_super(),
+            AdminRequest::Image | AdminRequest::TransferLeader(_) => client.may_administer(),
         };
         if !is_allowed {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };

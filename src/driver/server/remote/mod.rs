@@ -82,6 +82,8 @@ struct OpenQueue {
 struct RemoteClient {
     /// The identities against which ACLs are checked.
     identities: Identities,
+    /// Whether it has shown a secret or a certificate with which it could join as a member.
+    has_member_credentials: bool,
     /// The address, the name that the client has announced, and the counts of its requests. These
     /// are only for the report of the load, and for the log.
     address: String,
@@ -180,6 +182,11 @@ impl RemoteServer {
                 ConnectionEvent::Address(address) => {
                     if let Some(client) = self.clients.get_mut(&id) {
                         client.address = address;
+                    }
+                }
+                ConnectionEvent::MemberCredentials => {
+                    if let Some(client) = self.clients.get_mut(&id) {
+                        client.has_member_credentials = true;
                     }
                 }
                 ConnectionEvent::Authenticated(identities) => {
@@ -632,7 +639,7 @@ impl RemoteClient {
                 )?);
             }
             // The remaining requests change the cluster.
-            request if self.identities.is_super() => request,
+            request if self.may_administer() => request,
             _ => return Err(SubmitRejection::NotSuperuser),
         };
         Ok(Some(Endpoint::submit(node, request)?))
