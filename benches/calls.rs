@@ -256,7 +256,8 @@ fn start_members(dir: &std::path::Path) -> Outcome<Vec<Member>> {
     let mut members = Vec::new();
     for (index, address) in founders.iter().enumerate() {
         let builder = Member::builder("calls").data(dir.join(format!("member-{index}")));
-        members.push(builder.listen(address).founders(founders.clone()).start()?);
+        members
+            .push(builder.listen(address).founders(founders.clone()).found_at_once(true).start()?);
     }
     Ok(members)
 }
@@ -266,7 +267,9 @@ fn start_hosts(dir: &std::path::Path) -> Outcome<Vec<Client>> {
     let ids = (1..=3).filter_map(NodeId::new);
     let mut hosts = Vec::new();
     for id in ids.clone() {
-        let config = Config::founding(ClusterId::named("calls"), id, ids.clone()).build()?;
+        let config = Config::founding(ClusterId::named("calls"), id, ids.clone())
+            .found_at_once(true)
+            .build()?;
         hosts.push(Host::manual(config, dir.join(format!("host-{id}")))?.with_disk_threads()?);
     }
     let clients = hosts.iter().map(Host::client).collect();

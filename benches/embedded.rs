@@ -93,7 +93,9 @@ impl Cluster {
         let network = MemoryNetwork::new();
         let mut hosts = Vec::new();
         for id in ids.clone() {
-            let config = Config::founding(ClusterId::named("bench"), id, ids.clone()).build()?;
+            let config = Config::founding(ClusterId::named("bench"), id, ids.clone())
+                .found_at_once(true)
+                .build()?;
             let dir = dir.join(id.to_string());
             hosts.push(match kind {
                 Kind::Driver => {

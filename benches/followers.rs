@@ -97,7 +97,8 @@ impl Deployment {
         let id = NodeId::new(1).ok_or("invalid id")?;
         let mut world = World::default();
         world.step_time = Duration::from_millis(50);
-        let builder = Host::builder(Config::founding(cluster, id, [id]).build()?);
+        let builder =
+            Host::builder(Config::founding(cluster, id, [id]).found_at_once(true).build()?);
         let host = builder.simulated(world.clock(), world.entropy()).open(MemoryStore::new())?;
         world.servers.insert(id, Server::new(host));
         world.await_ready();

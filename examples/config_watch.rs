@@ -149,5 +149,8 @@ fn start_cluster(data: &std::path::Path) -> Outcome<Vec<Driver>> {
         let host = Host::builder(config).transport(transport, inbox).open(folder)?;
         Ok(Driver::spawn(host)?)
     };
-    ids.into_iter().map(start).collect()
+    let members = ids.into_iter().map(start).collect::<Outcome<Vec<_>>>()?;
+    // The directories are new. A real service makes this request once, when its operator asks.
+    members[0].found().wait()?;
+    Ok(members)
 }

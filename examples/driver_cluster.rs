@@ -98,6 +98,8 @@ fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
             Host::builder(config).transport(transport, inbox).open(data.join(id.to_string()))?;
         nodes.push(Driver::spawn(host)?);
     }
+    // The directories are new. A real service makes this request once, when its operator asks.
+    nodes[0].found().wait()?;
     Ok(nodes)
 }
 

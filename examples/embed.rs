@@ -91,8 +91,11 @@ impl Member {
         let config = Config::founding(cluster, id, ids.iter().copied()).tick_interval(TICK);
         // `OsFs` keeps the log on disk.
         let (wal, restored) = Wal::open(Arc::new(MemoryFs::new()), "data".as_ref(), cluster, id)?;
+        let mut node = Node::open(config.build()?, restored)?;
+        // With a disk, make this request only once, when an operator asks for a new cluster.
+        node.found();
         Ok(Self {
-            node: Node::open(config.build()?, restored)?,
+            node,
             wal,
             election: Election::new(Layout::Curator, "/app/leader".parse()?),
             session: Session::None,

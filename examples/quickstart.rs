@@ -23,15 +23,18 @@ use quorate::{
 
 type BoxError = Box<dyn StdError>;
 
-/// Runs one instance of the service.
+/// Runs one instance of the service. `founds` is set once, on one of them, for a new cluster.
 #[tokio::main(flavor = "current_thread")]
-async fn instance(listen: &str, data: &str, founders: &str) -> Result<(), BoxError> {
+async fn instance(listen: &str, data: &str, founders: &str, founds: bool) -> Result<(), BoxError> {
     let member = Member::builder("quickstart")
         .data(data)
         .listen(listen)
         .founders(founders.split(','))
         .session_ttl(Duration::from_secs(3))
         .start()?;
+    if founds {
+        member.found();
+    }
     let jobs = &member.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
     // Every instance makes this call, and one of them at a time runs the job.
     let job = |term: Term| async move {
@@ -56,9 +59,9 @@ async fn take_orders(service: &Service, term: &Term) -> Result<(), Error> {
 
 fn main() -> ExitCode {
     let result = match &env::args().skip(1).collect::<Vec<_>>()[..] {
-        [listen, data, founders] => exit_with_parent()
+        [listen, data, founders, rest @ ..] => exit_with_parent()
             .map_err(BoxError::from)
-            .and_then(|()| instance(listen, data, founders)),
+            .and_then(|()| instance(listen, data, founders, rest == ["init"])),
         _ => demonstrate(),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
@@ -116,6 +119,7 @@ impl Process {
             .arg(&founders[index])
             .arg(data.join(index.to_string()))
             .arg(founders.join(","))
+            .args((index == 0).then_some("init"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;

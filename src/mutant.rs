@@ -82,7 +82,7 @@ mutants! {
     OtherFoundersIgnored, "other-founders-ignored", "bootstrap", "lists of founders may differ";
     SkipsListening, "skips-listening", "bootstrap", "empty founders bootstrap without listening";
     SearchesRarely, "searches-rarely", "bootstrap", "a leader probes too rarely for a new founder";
-    FoundsThoughForbidden, "founds-though-forbidden", "bootstrap", "`never_found` has no effect";
+    FoundsUnasked, "founds-unasked", "bootstrap", "empty founders need no request";
     CopyStarts, "copy-starts", "bootstrap", "a copy of a store starts beside its original";
     CopyReplacesMember, "copy-replaces-member", "bootstrap", "any later boot replaces a member";
     CopyRedirects, "copy-redirects", "bootstrap", "members dial a copy in place of its original";

@@ -1513,6 +1513,9 @@ pub struct PeerProbe {
     /// receiver, a learner, by itself.
     #[prost(bool, tag = "7")]
     pub keeps_learner: bool,
+    /// Since release 0.10. Whether the sender has been asked to found the cluster.
+    #[prost(bool, tag = "8")]
+    pub asks_to_found: bool,
 }
 /// A discovery request or response, which describes its sender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1591,6 +1594,9 @@ pub struct IntroductionRecord {
     /// Since release 0.6. Present if the sender has an anchor.
     #[prost(message, optional, tag = "25")]
     pub anchored: ::core::option::Option<AnchoredRecord>,
+    /// Since release 0.10. Whether the sender has been asked to found the cluster.
+    #[prost(bool, tag = "26")]
+    pub asks_to_found: bool,
 }
 /// The part of an introduction that concerns the sender's anchor.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

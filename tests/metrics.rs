@@ -222,8 +222,12 @@ fn a_refusal_is_counted_under_its_reason() {
 fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
     let address = ports::socket_address();
-    let builder =
-        |dir| Member::builder("instances").data(data.path().join(dir)).founders([address]);
+    let builder = |dir| {
+        Member::builder("instances")
+            .data(data.path().join(dir))
+            .founders([address])
+            .found_at_once(true)
+    };
     let learner = builder("learner").listen("127.0.0.1:0").start().unwrap();
     // An instance that has no member id yet publishes under the id `none`.
     exporter.until("it reports waiting", |it| it.value("none", "quorate_waiting") == 1.0);

@@ -83,7 +83,10 @@ fn three_members() -> World {
         // Each member starts from an empty store with its own id, in its first boot.
         let boot = Boot { counter: 1, nonce: id.as_u64() };
         let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
-        let config = Config::founding(ClusterId::named("quiet"), id, numbers()).build().unwrap();
+        let config = Config::founding(ClusterId::named("quiet"), id, numbers())
+            .found_at_once(true)
+            .build()
+            .unwrap();
         let transport = network.connect(id, inbox.clone());
         world.add(Host::new(config, Log::Memory, restored, transport, inbox).unwrap());
     }

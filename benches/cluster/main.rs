@@ -62,7 +62,7 @@ impl Cluster {
         let switchboard = MemoryNetwork::new();
         let mut drivers = Vec::new();
         for &id in &ids {
-            let config = Config::founding(cluster, id, ids.clone()).build()?;
+            let config = Config::founding(cluster, id, ids.clone()).found_at_once(true).build()?;
             let inbox = Inbox::new();
             let line = switchboard.connect(id, inbox.clone());
             let (log, restored) = match dir {

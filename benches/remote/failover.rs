@@ -120,6 +120,7 @@ fn run_member(dir: &str, listen: &str, founders: &str) -> Outcome<()> {
         .data(dir)
         .listen(listen)
         .founders(founders.split(','))
+        .found_at_once(true)
         .secret(ClusterSecret::new("the secret of the members")?)
         .client_secret(ClusterSecret::new(CLIENT_SECRET)?)
         .start()?;

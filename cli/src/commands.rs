@@ -7,8 +7,8 @@ use clap::Subcommand;
 
 use crate::{
     acl, backup, clients, cluster::Cluster, completions, drain, du, evict, failure::Failure,
-    health, inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status, tree,
-    ui, upgrade, watch,
+    health, init, inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status,
+    tree, ui, upgrade, watch,
 };
 
 #[derive(Subcommand)]
@@ -33,6 +33,8 @@ pub(crate) enum Command {
     Undrain(drain::Undrain),
     /// Show the outcomes of a schedule, pause it, resume it or request a run
     Schedule(schedule::Schedule),
+    /// Let empty founders start a new cluster; needed once, on one of them
+    Init(init::Init),
     /// List, add, promote or remove members
     Members(members::Members),
     /// Make another voter the leader of the cluster
@@ -78,6 +80,7 @@ impl Command {
             Self::Drain(command) => command.run(cluster)?,
             Self::Undrain(command) => command.run(cluster)?,
             Self::Schedule(command) => command.run(cluster)?,
+            Self::Init(command) => command.run()?,
             Self::Members(command) => command.run(cluster)?,
             Self::TransferLeader(command) => command.run(cluster)?,
             Self::FinishUpgrade(command) => command.run(cluster)?,

@@ -39,14 +39,13 @@ fn is_empty(name: &str) -> bool {
 /// The variables whose absence turns a protection off. If an empty one counted as unset, a mistake
 /// in a template would silently remove that protection. The empty value is therefore passed to the
 /// parser, which rejects it.
-const NEVER_EMPTY: [&str; 10] = [
+const NEVER_EMPTY: [&str; 9] = [
     "QUORATE_ACCEPT_SECRET_FILE",
     "QUORATE_AUTHORITIES",
     "QUORATE_CERTIFICATE",
     "QUORATE_CLIENT_SECRET_FILE",
     "QUORATE_KEY",
     "QUORATE_MEMBER_TLS",
-    "QUORATE_NEVER_FOUND",
     "QUORATE_PASSWORD_FILE",
     "QUORATE_SECRET_FILE",
     "QUORATE_SUPER_DIGEST",

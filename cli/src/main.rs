@@ -21,6 +21,7 @@ mod format;
 mod health;
 mod http;
 mod import;
+mod init;
 mod input;
 mod inspect;
 mod jobs;

@@ -40,7 +40,7 @@ impl Rescue {
         let result = dir.join("RESCUE.result");
         // The result of an earlier, equal request must not be taken for that of this one.
         remove(&result)?;
-        submit(dir, &request)?;
+        submit(&dir.join("RESCUE"), &request)?;
         follow(&result, &request)
     }
 
@@ -67,14 +67,13 @@ impl Rescue {
 }
 
 /// Writes the request, and waits until the instance has taken it.
-fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
-    let file = dir.join("RESCUE");
-    let staged = dir.join("RESCUE.new");
+pub(crate) fn submit(file: &Path, request: &str) -> Result<(), Failure> {
+    let staged = file.with_extension("new");
     // The rename keeps the instance from reading a partial list. The file must be readable, because
     // the instance may run as another user.
     let written = fs::write(&staged, request)
         .and_then(|()| platform::file::make_readable(&staged))
-        .and_then(|()| OsFs.rename(&staged, &file));
+        .and_then(|()| OsFs.rename(&staged, file));
     written
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let deadline = Instant::now() + TIMEOUT;
@@ -82,11 +81,11 @@ fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
         if Instant::now() >= deadline {
             // An instance that starts later must not carry out a request that was reported as
             // failed.
-            remove(&file)?;
+            remove(file)?;
             return Err(Failure::failed(format!(
-                "no instance took the request within {TIMEOUT:?}: check that a `Member` is running \
+                "no instance took the request within {TIMEOUT:?}: check that a member is running \
                  in {}",
-                dir.display()
+                file.parent().unwrap_or(file).display()
             )));
         }
         thread::sleep(POLL_INTERVAL);
@@ -133,7 +132,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
     )))
 }
 
-fn remove(file: &Path) -> Result<(), Failure> {
+pub(crate) fn remove(file: &Path) -> Result<(), Failure> {
     match OsFs.remove(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::failed(format!("cannot remove {}: {error}", file.display())))

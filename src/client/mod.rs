@@ -333,6 +333,13 @@ impl Client {
         self.request(identity, |promise| Call::Local(LocalCall::Status(promise)))
     }
 
+    /// Passes a request for a new cluster to the node in this process.
+    pub(crate) fn found(&self) -> Completion<bool> {
+        self.request(identity, |promise| {
+            Call::Local(LocalCall::on_node(local::NO_MEMBER, promise, |node| Ok(node.found())))
+        })
+    }
+
     /// Returns the clients of the member that a remote client is connected to. That requires the
     /// `ADMIN` permission on the root. Only for the command line.
     #[doc(hidden)]

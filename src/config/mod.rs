@@ -91,7 +91,6 @@ pub struct Config {
     pub(crate) frame_bytes_max: Option<usize>,
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
-    pub(crate) never_found: bool,
     /// Whether the node may bootstrap, if its owner has checked for an existing cluster in place of
     /// the node. With `None`, the node checks by itself.
     pub(crate) owner_approves: Option<bool>,
@@ -290,7 +289,6 @@ impl fmt::Debug for Config {
             .field("frame_bytes_max", &self.frame_bytes_max)
             .field("accept_cut_tail", &self.accept_cut_tail)
             .field("found_at_once", &self.found_at_once)
-            .field("never_found", &self.never_found)
             .field("upgrade_delay", &self.upgrade_delay)
             .finish_non_exhaustive()
     }
@@ -335,7 +333,6 @@ impl ConfigBuilder {
                 frame_bytes_max: None,
                 accept_cut_tail: false,
                 found_at_once: false,
-                never_found: false,
                 owner_approves: None,
                 owner_chooses_voters: false,
                 heals: false,
@@ -488,25 +485,12 @@ impl ConfigBuilder {
 
     /// Lets founders bootstrap as soon as all of them have answered. Default: false.
     ///
-    /// By default, empty founders first listen for an existing cluster for 3 s, or 5 s if there is
-    /// only one. If they have lost their disks, the other members contact them in that time, which
-    /// prevents a [second cluster](crate::manual::split_brain). Enable this in tests, or if no
-    /// other member can ever have joined.
+    /// By default, empty founders wait for [a request](crate::Node::found), and listen for an
+    /// existing cluster for 3 s, or 5 s if there is only one. Both prevent a [second
+    /// cluster](crate::manual::split_brain). Enable this only in tests, or if the storage is not
+    /// meant to outlive the process.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.config.found_at_once = at_once;
-        self
-    }
-
-    /// Forbids this founder to bootstrap a cluster. Default: false.
-    ///
-    /// **Set this on every founder once the cluster has started.** Founders that come back with
-    /// empty storage while all members with data are down would otherwise start a
-    /// [second cluster](crate::manual::split_brain). With this option, they wait for the existing
-    /// one. It has no effect on a member that has data, and none on a
-    /// [restore](Config::restoring).
-    #[doc(alias("initial_cluster_state", "no_bootstrap", "join_only"))]
-    pub fn never_found(mut self, never: bool) -> Self {
-        self.config.never_found = never;
         self
     }
 

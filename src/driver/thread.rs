@@ -5,7 +5,7 @@ use std::{io, sync::atomic::Ordering};
 #[cfg(feature = "tcp")]
 use crate::driver::{HostContext, HostSequence, PlaceholderEndpoint};
 use crate::{
-    client::Client,
+    client::{Client, Completion},
     driver::{
         Host,
         disk::ClosedFlag,
@@ -83,6 +83,11 @@ impl Driver {
     /// Returns a client of the node.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Asks for a new cluster, like [`Host::found`].
+    pub fn found(&self) -> Completion<bool> {
+        self.client.found()
     }
 
     /// Returns whether the node is running. If it has ended, [`stop`](Self::stop) returns the

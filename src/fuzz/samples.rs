@@ -103,6 +103,7 @@ pub(super) fn bodies() -> [Body; 20] {
             is_restored: true,
             is_joining: false,
             only_joins: false,
+            asks_to_found: false,
             lacks_leader: true,
             keeps_learner: false,
         }),

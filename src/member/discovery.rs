@@ -140,7 +140,6 @@ pub(super) fn new_check(settings: &Settings) -> BootstrapCheck {
     let options = CheckOptions {
         period: listening_period(settings.founders.len()),
         found_at_once: settings.found_at_once,
-        never_found: settings.never_found,
         is_restore: false,
     };
     let founders = settings.founders.iter().map(|address| name(address));
@@ -173,6 +172,10 @@ pub(super) fn report(
             }
         }
     };
+
+    if peer.asks_to_found && !is_own && peer.founders == settings.founders {
+        check.peer_was_asked(now);
+    }
 
     // The check must know which process claims each founder address. A process claims the address
     // at which its own probes reach itself. The claim of a member is ignored, because after a

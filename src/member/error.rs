@@ -188,6 +188,12 @@ pub enum MemberError {
     /// `recover_after` was set without an anchor. Set an anchor, or remove the option.
     #[error("`recover_after` needs an anchor: set `anchor`, or remove the option")]
     RecoveryWithoutAnchor,
+    /// `never_found` was set without an anchor. Remove the option.
+    #[error(
+        "`never_found` needs an anchor: remove the option, because founders start a cluster only \
+         when `quorate init` or `Member::found` asks them to"
+    )]
+    NeverFoundWithoutAnchor,
     /// The time of `recover_after` is out of range. Choose one from 20 s to one hour.
     #[error(
         "invalid `recover_after` {wait:?}: must be from {:?} to {:?}",

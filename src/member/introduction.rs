@@ -77,6 +77,8 @@ pub(super) struct Introduction {
     /// receiver to join as the founder at that address. The string is empty in other requests. The
     /// field is `None` in responses.
     pub(super) vacancy: Option<String>,
+    /// Whether the sender has been asked to found the cluster.
+    pub(super) asks_to_found: bool,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
 }
@@ -202,6 +204,7 @@ impl Introduction {
             confirmed: self.confirmed.unwrap_or(0),
             original: self.original.clone().unwrap_or_default(),
             vacancy: self.vacancy.clone(),
+            asks_to_found: self.asks_to_found,
             anchored: self.anchored.as_ref().map(Anchored::to_proto),
         };
         proto.encode_to_vec()
@@ -254,6 +257,7 @@ impl Introduction {
             confirmed: Some(proto.confirmed).filter(|challenge| *challenge != 0),
             original: Some(proto.original).filter(|address| !address.is_empty()),
             vacancy: proto.vacancy,
+            asks_to_found: proto.asks_to_found,
             anchored: proto.anchored.map(Anchored::from_proto),
         })
     }
@@ -391,6 +395,7 @@ mod tests {
             confirmed: Some(6),
             original: Some("d:1".into()),
             vacancy: Some(String::new()),
+            asks_to_found: true,
             anchored: Some(Anchored {
                 machine: Some(0),
                 leader: Some(id),

@@ -6,6 +6,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     collections::CollectOrdered,
-    driver::{HostSequence, SystemClock},
+    driver::{HostSequence, SystemClock, numbered::take_founding_request},
     node::Ended,
     task::guarded,
     tcp::TcpHandle,
@@ -47,6 +48,8 @@ pub(super) struct Runtime {
     pub(super) transport: TcpHandle,
     pub(super) anchor: Option<AnchorTask>,
     pub(super) clock: SystemClock,
+    /// The data directory, if it is on a real disk, where `quorate init` can leave a request.
+    pub(super) data: Option<PathBuf>,
 }
 
 impl Runtime {
@@ -79,6 +82,7 @@ impl Runtime {
         let sleeping = self.wake_on_change(wake, Arc::clone(&node_needs_anchor));
         // The thread does not count as idle before this time.
         let mut awake_until = Duration::ZERO;
+        let mut next_request_check = Duration::ZERO;
         loop {
             // `is_idle(None)` does not compare the node's status with the last one. The node's
             // thread does that, and wakes this one after a change.
@@ -108,7 +112,24 @@ impl Runtime {
             if self.hosts.signal().has_panicked() {
                 return Err(Ended::Panicked.into());
             }
+            let now = self.clock.now().mono;
+            if now >= next_request_check {
+                next_request_check = now + self.check_founding_request(now);
+            }
             self.turn()?;
+        }
+    }
+
+    /// Passes a request of `quorate init` to the controller. Returns the time until the next check.
+    fn check_founding_request(&self, now: Duration) -> Duration {
+        let Some(dir) = &self.data else { return Duration::from_secs(3_600) };
+        match take_founding_request(dir, || self.instance.controller.lock().ask_to_found(now)) {
+            Ok(()) => Duration::from_millis(200),
+            Err(error) => {
+                warn!(self.instance.logger, "cannot take the request of `quorate init`: check the \
+                    permissions of the data directory"; "why" => %error);
+                Duration::from_secs(10)
+            }
         }
     }
 

@@ -99,8 +99,8 @@ impl Fate {
     /// Returns the cause that excuses a second cluster: all founders are empty, and no process with
     /// data runs that they could hear. The first `founders` of `fates` are the founders.
     ///
-    /// This assumes that the founders and the processes with data know of each other, and that the
-    /// option `never_found`, which forbids a founder to bootstrap, is not set.
+    /// This assumes that the founders and the processes with data know of each other, and that
+    /// someone asks for a new cluster.
     pub(super) fn excuse(fates: &[Self], founders: usize) -> Option<Listed> {
         let are_empty = fates[..founders].iter().all(|fate| *fate == Self::Empty);
         (are_empty && !fates.contains(&Self::Kept)).then_some(Listed::DataIsDown)

@@ -76,6 +76,8 @@ pub(super) struct Machine {
     /// Whether its next start has the option `accept_cut_tail`, which lets a member vote although
     /// it has truncated an incomplete write from its log.
     pub(super) accepts_cut_tail: bool,
+    /// Whether its processes get no request to found a cluster.
+    pub(super) is_unasked: bool,
 }
 
 /// The way in which a machine runs quorate.
@@ -134,6 +136,7 @@ impl Machine {
             is_torn: false,
             is_duplicate: false,
             accepts_cut_tail: false,
+            is_unasked: false,
         }
     }
 

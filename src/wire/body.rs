@@ -118,9 +118,10 @@ pub(crate) struct PeerProbe {
     pub(crate) is_restored: bool,
     /// Whether the sender is empty and waits to be added to a cluster.
     pub(crate) is_joining: bool,
-    /// Whether the sender is empty and will not bootstrap a cluster, because it has met one or is
-    /// forbidden to.
+    /// Whether the sender is empty and will not bootstrap a cluster, because it has met one.
     pub(crate) only_joins: bool,
+    /// Whether the sender is an empty founder that has been asked to found the cluster.
+    pub(crate) asks_to_found: bool,
     /// Whether the sender knows of no leader.
     pub(crate) lacks_leader: bool,
     /// Whether the sender leads, and will not promote the receiver, a learner, by itself.
@@ -335,6 +336,7 @@ impl Body {
                     is_restored: probe.is_restored,
                     is_joining: probe.is_joining,
                     only_joins: probe.only_joins,
+                    asks_to_found: probe.asks_to_found,
                     lacks_leader: probe.lacks_leader,
                     keeps_learner: probe.keeps_learner,
                 };
@@ -427,6 +429,7 @@ impl Body {
                     is_restored: proto.is_restored,
                     is_joining: proto.is_joining,
                     only_joins: proto.only_joins,
+                    asks_to_found: proto.asks_to_found,
                     lacks_leader: proto.lacks_leader,
                     keeps_learner: proto.keeps_learner,
                 })

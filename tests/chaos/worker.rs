@@ -148,6 +148,8 @@ fn start_member(
         builder = builder.secret(ClusterSecret::from_file(file)?);
     }
     let member = Arc::new(builder.founders(founders.split(',')).start()?);
+    // The tests of the other safeguards need the worst operator, who asks at every start.
+    member.found();
     if let Ok(address) = env::var("PROBES") {
         probes::serve(&address, &member)?;
     }

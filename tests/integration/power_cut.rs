@@ -108,7 +108,8 @@ impl Cluster {
             limits.snapshot_log_bytes = 20 << 10;
             // A snapshot then takes several ticks, during which the state changes.
             limits.snapshot_chunk_bytes = 512;
-            let config = Config::founding(cluster, id, ids()).limits(limits).build();
+            let config =
+                Config::founding(cluster, id, ids()).found_at_once(true).limits(limits).build();
             let node = Node::open(config.expect("valid"), restored).expect("opens");
             member.running = Some((node, wal));
         }

@@ -217,11 +217,17 @@ fn credentials_on_the_builder_survive_transport_options() {
         .start()
         .unwrap();
     let connect = |secret| Client::connect([address]).secret(secret);
-    let admin = connect(of_clients).user("admin", "pw").start().unwrap();
+    let admin = connect(of_clients.clone()).user("admin", "pw").start().unwrap();
     admin.create(&path("/a"), "", CreateMode::Persistent).wait().unwrap();
-    // Only a superuser may take an image. `NoAuth` shows that the second client has connected.
+    // An image needs a superuser or a secret of the members.
     admin.image().wait().unwrap();
-    let refused = connect(accepted).start().unwrap().image().wait().unwrap_err();
+    let owner = connect(accepted).start().unwrap();
+    owner.image().wait().unwrap();
+    let refused = connect(of_clients).start().unwrap().image().wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+    // That secret gives no access to znodes.
+    admin.set_acl(&path("/a"), quorate::tree::Acl::creator(), None).wait().unwrap();
+    let refused = owner.get(&path("/a"), quorate::Consistency::Linearizable).wait().unwrap_err();
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
 }
 

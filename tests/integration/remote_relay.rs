@@ -39,7 +39,7 @@ impl Relayed {
         let [address, own] = ports::addresses();
         let listener = TcpListener::bind(&address).unwrap();
         let builder = Member::builder("relayed").data(data).listen(&own).advertise(&address);
-        let member = builder.founders([&address]).start().unwrap();
+        let member = builder.founders([&address]).found_at_once(true).start().unwrap();
         let connections = Arc::new(Mutex::new(Some(Vec::new())));
         let accepted = Arc::clone(&connections);
         thread::spawn(move || {
@@ -91,7 +91,7 @@ fn a_member_without_a_leader_does_not_keep_a_client_from_a_distant_one() {
     let [near, absent] = ports::addresses();
     let builder = Member::builder("relayed").data(data.path().join("near")).listen(&near);
     // This member answers first, but never has a leader, because its other founder is absent.
-    let _leaderless = builder.founders([&near, &absent]).start().unwrap();
+    let _leaderless = builder.founders([&near, &absent]).found_at_once(true).start().unwrap();
 
     let client = Client::connect([&near, &distant.address]).start().unwrap();
     let service = Service::new(client);

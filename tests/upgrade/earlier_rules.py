@@ -44,7 +44,8 @@ class Servers:
 
     def start(self, number: int, build: str) -> None:
         peers = ",".join(f"{n}={address}" for n, address in enumerate(self.addresses, 1))
-        words = [f"{build}/quorate", "serve", "--cluster", "stores", "--id", str(number)]
+        words = [f"{build}/quorate", "serve", "--cluster-name", "stores"]
+        words += ["--id", str(number)]
         words += ["--client", "127.0.0.1:0", "--peer", self.addresses[number - 1], "--peers", peers]
         words += ["--data", str(self.data / str(number)), "--super-digest", SUPER_DIGEST]
         self.processes[number] = subprocess.Popen(words)

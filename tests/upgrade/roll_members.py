@@ -1,4 +1,4 @@
-"""Replaces the members of a running cluster one by one, and back, while clients write and hold locks.
+"""Replaces the members of a running cluster with a secret one by one, and back, while clients write and hold locks.
 
 roll_members.py OLD_RULES NEW_RULES OLD_DIR NEW_DIR, with the arguments of roll_services.py. After the rollback, it
 upgrades the members again, and finishes the upgrade. Ends with 0 if each write that was acknowledged took effect once
@@ -32,7 +32,7 @@ class Member:
     def __init__(self, build, number, places, folder, stderr=None):
         peers = ",".join(f"{n}={place}" for n, place in enumerate(places, 1))
         options = ["--id", str(number), "--listen", places[number - 1], "--peers", peers]
-        options += ["--data", f"{folder}/{number}"]
+        options += ["--data", f"{folder}/{number}", "--secret-file", f"{folder}/secret"]
         command = [f"{build}/examples/member", *options]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, text=True)
         self.answers, self.last, self.changed = {}, 0, threading.Condition()
@@ -105,11 +105,13 @@ def check(member, done):
 
 def main(old_rules: str, new_rules: str, old: str, new: str, folder: str) -> None:
     places = addresses()
+    with open(f"{folder}/secret", "w") as file:
+        file.write("the secret of the members")
     members = {n: Member(old, n, places, folder) for n in (1, 2, 3)}
     done = []
     try:
         members[1].until_ok("create /log x")
-        command = Command(new, places)
+        command = Command(new, places, "--secret-file", f"{folder}/secret")
         for build, name in ((new, "upgraded"), (old, "restored"), (new, "final")):
             for number in (1, 2, 3):
                 others = [members[n] for n in members if n != number]

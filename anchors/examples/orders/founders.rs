@@ -37,9 +37,7 @@ fn builder() -> anyhow::Result<Builder> {
     let mut builder = Member::builder(env::var("CLUSTER_NAME").unwrap_or("orders".to_owned()))
         .data(data)
         .listen(listen)
-        .founders(founders.split(','))
-        // Any value but "no" forbids a bootstrap, so that a typing error is on the safe side.
-        .never_found(env::var_os("NEVER_FOUND").is_some_and(|value| value != "no"));
+        .founders(founders.split(','));
     if let Ok(address) = env::var("ADVERTISE") {
         builder = builder.advertise(address);
     }

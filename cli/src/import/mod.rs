@@ -76,7 +76,7 @@ impl Import {
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
             // The operator must learn of this before stopping ZooKeeper, and not from `serve`.
-            options.check_member_port().map_err(Failure::usage)?;
+            options.check_member_port().map_err(Failure::failed)?;
         } else if !options.has_member_credentials() {
             console::log(format_args!(
                 "note: the servers of an ensemble need a secret or certificates. {SECRET_STEPS}"

@@ -325,7 +325,7 @@ impl Ensemble {
         let process = quorate()
             .args(["serve", "--id", &id.to_string(), "--client", "127.0.0.1:0"])
             .args(["--peer", &self.peers[id - 1], "--peers", &format!("1={one},2={two},3={three}")])
-            .arg("--data")
+            .args(["--found-at-once", "yes", "--data"])
             .arg(self.folder.path().join(id.to_string()))
             .stdout(Stdio::null())
             .stderr(Stdio::null())

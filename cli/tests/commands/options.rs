@@ -65,7 +65,7 @@ fn an_empty_variable_counts_as_unset() {
 #[test]
 fn an_empty_variable_never_turns_a_protection_off() {
     let names = "SECRET_FILE ACCEPT_SECRET_FILE CLIENT_SECRET_FILE PASSWORD_FILE SUPER_DIGEST \
-        CERTIFICATE KEY AUTHORITIES MEMBER_TLS NEVER_FOUND";
+        CERTIFICATE KEY AUTHORITIES MEMBER_TLS";
     for name in names.split(' ').map(|name| format!("QUORATE_{name}")) {
         let output = quorate().arg("serve").env(&name, "").output();
         assert_exit(&output.expect("it runs"), 2, &format!("{name} is empty"));

@@ -88,6 +88,7 @@ impl Servers {
                 if id == 4 { "--join" } else { "--peers" },
                 &format!("1={one},2={two},3={three}"),
             ])
+            .args(["--found-at-once", "yes"])
             // This is ZooKeeper's digest of `super:test`.
             .args(["--super-digest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU="]);
         self.running[id - 1] =

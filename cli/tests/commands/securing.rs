@@ -322,7 +322,8 @@ fn the_table_of_the_guide_has_every_command_that_uses_a_cluster() {
         .take_while(|line| !line.is_empty());
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     // The table omits these. The empty name comes from a continuation line of the help.
-    let local = ["inspect", "restore", "rescue", "completions", "serve", "import", "help", ""];
+    let local =
+        ["init", "inspect", "restore", "rescue", "completions", "serve", "import", "help", ""];
     let commands: BTreeSet<&str> = names.filter(|name| !local.contains(name)).collect();
     let listed = table().into_iter().filter_map(|(line, _)| line.split(' ').next());
     assert_eq!(commands, listed.collect());

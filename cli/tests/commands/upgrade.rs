@@ -91,7 +91,8 @@ impl Stored {
             cluster.start_next();
         }
         cluster.wait_for_all(|status| {
-            let is_known = status.upgrade.as_ref().is_some_and(|to| to.held_back_by.len() == 1);
+            let absent = Vec::from_iter(status.upgrade.iter().flat_map(|to| &to.held_back_by));
+            let is_known = matches!(absent[..], [learner] if status.peers.contains_key(learner));
             is_known && status.check_ready().is_ok()
         });
         cluster

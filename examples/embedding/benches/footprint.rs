@@ -371,7 +371,7 @@ fn start_member(dir: &Path, address: &str, founders: &str, limits: &str) -> Outc
         }
         builder = builder.configure(move |config| config.limits(configured.clone()));
     }
-    let member = builder.founders(founders.split(',')).start()?;
+    let member = builder.founders(founders.split(',')).found_at_once(true).start()?;
     while member.ready().wait().is_err() {}
     Ok(member)
 }
@@ -412,7 +412,9 @@ impl Hosts {
         limits.history_bytes_max = 4 << 20;
         let id = NodeId::new(id).ok_or("ids start at 1")?;
         let founders = (1..=3).filter_map(NodeId::new);
-        let config = Config::founding(ClusterId::named("latency"), id, founders).limits(limits);
+        let config = Config::founding(ClusterId::named("latency"), id, founders)
+            .found_at_once(true)
+            .limits(limits);
         let mut host = Host::builder(config.build()?).open(storage)?.with_disk_threads()?;
         let inboxes = Arc::clone(&self.inboxes);
         inboxes.lock().expect("no thread panics").insert(id, host.inbox());

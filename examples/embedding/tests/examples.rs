@@ -64,6 +64,8 @@ impl OwnLoop<'_> {
     fn start(&self, id: u64) -> Process {
         let mut command = Command::new(env!("CARGO_BIN_EXE_own_loop"));
         command.arg(id.to_string()).arg(self.file(id, "redb")).args(&self.addresses);
+        // Only the very first start of the first server asks for a new cluster.
+        command.envs((id == 1 && !self.file(id, "out").exists()).then_some(("INIT", "yes")));
         command.stdout(File::create(self.file(id, "out")).expect("an output file"));
         Process(command.spawn().expect("the example starts"))
     }
@@ -186,6 +188,8 @@ fn instances_on_one_http_port_form_a_cluster_and_heal() {
     };
     let get =
         |at: usize| wait::until_ok("a read", || http(&addresses[at], "GET /settings/color", ""));
+    fs::create_dir(dir.path().join("a")).expect("a directory");
+    fs::write(dir.path().join("a/initialize"), "").expect("a request for a new cluster");
     let [first, _second, _third] = [start(0, "a"), start(1, "b"), start(2, "c")];
     put(0, "blue");
     assert_eq!(get(2), "blue");

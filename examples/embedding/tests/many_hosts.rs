@@ -57,7 +57,10 @@ async fn open_group(name: &str, draws: &Arc<AtomicU64>) -> Vec<Host> {
     let ids = || (1..=MEMBERS).filter_map(NodeId::new);
     let mut hosts = Vec::new();
     for id in ids() {
-        let config = Config::founding(ClusterId::named(name), id, ids()).build().expect("valid");
+        let config = Config::founding(ClusterId::named(name), id, ids())
+            .found_at_once(true)
+            .build()
+            .expect("valid");
         let start = Instant::now();
         let runtime = Handle::current();
         let clock = Clock::new(move || start.elapsed());

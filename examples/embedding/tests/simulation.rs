@@ -82,7 +82,8 @@ impl World {
     }
 
     async fn run_server(self, name: &'static str, number: NodeId) -> turmoil::Result {
-        let config = Config::founding(cluster(), number, self.servers.keys().copied());
+        let config =
+            Config::founding(cluster(), number, self.servers.keys().copied()).found_at_once(true);
         let store = self.stores.borrow_mut().entry(number).or_default().clone();
         let host = Host::builder(config.frame_bytes_max(DATAGRAM_BYTES).build()?)
             .self_healing()

@@ -271,6 +271,13 @@ impl Host {
         &self.node
     }
 
+    /// Asks for a new cluster, which founders with empty storage wait for. Call this on one of
+    /// them, once, and not at every start. See [`Node::found`].
+    #[doc(alias("init", "initialize", "bootstrap"))]
+    pub fn found(&mut self) -> bool {
+        self.node.found()
+    }
+
     /// Returns the liveness, readiness and pre-stop probes. They stay valid if the host is moved
     /// into a task or a [`Driver`](crate::driver::Driver).
     #[doc(alias("health", "may_stop"))]

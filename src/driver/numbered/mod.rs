@@ -9,6 +9,7 @@
 
 mod dialer;
 mod ensemble;
+mod founding_request;
 mod policy;
 mod start;
 mod store_dir;
@@ -19,6 +20,7 @@ use std::num::NonZeroU64;
 pub use self::{
     dialer::{Connection, is_wildcard},
     ensemble::{Addresses, Ensemble, published_addresses},
+    founding_request::{FOUNDING_ANSWER, FOUNDING_REQUEST, take_founding_request},
     policy::{Change, Controller, Peers},
     start::{Deployment, Start, StartCause, StoreState, choose_start},
     store_dir::{OpenStore, StoreDir},

@@ -62,6 +62,21 @@ impl Member {
     pub fn standalone() -> Builder {
         Builder::standalone()
     }
+
+    /// Asks for a new cluster, as `quorate init` does. [Founders](Builder::founders) with empty
+    /// directories wait until one of them gets this request, which expires after ten minutes.
+    ///
+    /// Make this call once, when an operator asks for it. A program that makes it at every start
+    /// founds a [second cluster](crate::manual::split_brain) if its volumes are not mounted.
+    ///
+    /// Returns `false`, and has no effect, if the instance has data, has met a cluster, or lists no
+    /// founders.
+    #[doc(alias("init", "initialize", "bootstrap"))]
+    pub fn found(&self) -> bool {
+        let is_taken = self.controller.lock().ask_to_found(self.clock.now().mono);
+        self.wake();
+        is_taken
+    }
 }
 
 /// The options of a [`Member`]. Use the same ones on every instance, and for every start, except
@@ -73,7 +88,7 @@ impl Member {
 ///
 /// The other options have defaults. They control [discovery](#discovery-and-membership),
 /// [failover](#failover), [security](#security), [logging and tuning](#logging-and-tuning), and
-/// [connections](#connections). Peers are not authenticated unless you set a
+/// [connections](#connections). An instance that listens beyond the loopback interface needs a
 /// [`secret`](Self::secret) or certificates.
 ///
 /// # Examples
@@ -82,8 +97,9 @@ impl Member {
 /// use std::time::Duration;
 ///
 /// let member = quorate::Member::builder("orders")
-///     .data("data")
+///     .data("/var/lib/orders")
 ///     .listen("0.0.0.0:7001")
+///     .secret(quorate::tcp::ClusterSecret::from_file("/etc/orders.secret")?)
 ///     .founders(["orders-0:7001", "orders-1:7001", "orders-2:7001"])
 ///     // Other instances take over 5 s after a crash of this one.
 ///     .session_ttl(Duration::from_secs(5))
@@ -207,6 +223,8 @@ impl Builder {
     /// Each address must lead to one instance. With a name that resolves to several, or the address
     /// of a load balancer, no cluster is bootstrapped. List such a name in [`seeds`](Self::seeds).
     ///
+    /// The cluster's first start needs a request, from `quorate init` or [`Member::found`].
+    ///
     /// For a sole founder, port 0 stands for the port that this instance listens on.
     #[doc(alias = "voters", alias = "initial_cluster")]
     pub fn founders<T: ToString>(mut self, places: impl IntoIterator<Item = T>) -> Self {
@@ -282,7 +300,9 @@ impl Builder {
             let on_reply = anchor_handler(&controller, clock, &signals, &anchor_thread);
             anchor = Some(task.spawn(on_reply, Arc::clone(client.signal())));
         }
-        let runtime = Runtime { instance, hosts, transport: transport.clone(), anchor, clock };
+        let data = self.is_on_disk.then(|| self.data.clone());
+        let runtime =
+            Runtime { instance, hosts, transport: transport.clone(), anchor, clock, data };
         let wake = signals.clone();
         let thread = thread::Builder::new()
             .name(format!("quorate-{}-controller", self.cluster))
@@ -318,8 +338,7 @@ impl Builder {
     /// Sets further addresses at which to look for members. A name may resolve to several of them,
     /// and up to 64 are asked.
     ///
-    /// Empty founders do not bootstrap if a seed has data. A seed that is down does not stop them;
-    /// [`never_found`](Self::never_found) does.
+    /// Empty founders do not bootstrap if a seed has data, even if they are asked to.
     pub fn seeds<T: ToString>(mut self, addresses: impl IntoIterator<Item = T>) -> Self {
         self.seeds = addresses.into_iter().map(|address| normalize(&address)).collect_set();
         self
@@ -334,8 +353,9 @@ impl Builder {
         self
     }
 
-    /// Lets empty founders bootstrap without first listening for an existing cluster, which takes
-    /// 3 s, 5 s for a sole founder, or 15 s with an [anchor](Self::anchor). Default: false.
+    /// Lets empty founders bootstrap without [a request](Member::found), and without first
+    /// listening for an existing cluster, which takes 3 s, 5 s for a sole founder, or 15 s with an
+    /// [anchor](Self::anchor). Default: false.
     ///
     /// Use this only in tests: founders that have lost their disks then start a second cluster.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
@@ -343,16 +363,8 @@ impl Builder {
         self
     }
 
-    /// Forbids this instance to bootstrap a cluster, so that it can only join one. Default: false.
-    ///
-    /// **Set this on every founder once the cluster has started.** Founders that come back with
-    /// empty directories while all instances with data are down would otherwise start a
-    /// [second cluster](crate::manual::split_brain). It has no effect on an instance that has data,
-    /// on one that is not a founder, or on a restore or a rescue.
-    ///
-    /// With an [anchor](Self::anchor) this option is not needed. If it is set anyway, every start
-    /// with an empty tree waits for [`Member::rescue_allowing_empty`].
-    #[doc(alias("initial_cluster_state", "no_bootstrap", "join_only"))]
+    /// With an [anchor](Self::anchor), makes every start with an empty tree wait for
+    /// [`Member::rescue_allowing_empty`]. Default: false.
     pub fn never_found(mut self, never: bool) -> Self {
         self.never_found = never;
         self
@@ -421,7 +433,8 @@ impl Builder {
 
 /// # Security
 impl Builder {
-    /// Sets the shared secret with which all instances authenticate their connections.
+    /// Sets the shared secret that authenticates and encrypts all connections. A remote client that
+    /// has it may take backups and change the membership.
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
         self.transport.secret = Some(secret);
         self
@@ -648,6 +661,9 @@ impl Builder {
         }
         if self.recover_after.is_some() {
             return Err(MemberError::RecoveryWithoutAnchor);
+        }
+        if self.never_found {
+            return Err(MemberError::NeverFoundWithoutAnchor);
         }
 
         let count = self.founders.len();

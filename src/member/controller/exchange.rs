@@ -260,6 +260,7 @@ impl Controller {
             confirmed: None,
             original: None,
             vacancy: None,
+            asks_to_found: self.asks_to_found,
             anchored: self.anchored_introduction(),
         }
     }
@@ -316,13 +317,20 @@ impl Controller {
         }
     }
 
+    /// Takes a request to found the cluster. Returns `false` unless this instance waits for one.
+    pub(crate) fn ask_to_found(&mut self, now: Duration) -> bool {
+        self.may_found() && self.bootstrap_check.ask(now)
+    }
+
+    /// Returns whether this instance has no data, and knows founders that could start a cluster.
+    pub(super) fn may_found(&self) -> bool {
+        matches!(self.stage(), InstanceStage::Empty | InstanceStage::Bootstrapping)
+            && !self.settings.founders.is_empty()
+    }
+
     fn stage(&self) -> InstanceStage {
-        // A peer in the stage `Joining` keeps the founders from bootstrapping. The option
-        // `never_found`, which forbids this instance to bootstrap, therefore counts only on a
-        // founder, or any other instance could prevent the founders' first start.
-        let is_forbidden = self.settings.never_found && self.own_address.founder().is_some();
-        let may_bootstrap =
-            self.anchor.is_none() && !is_forbidden && !self.bootstrap_check.has_met_cluster();
+        // A peer in the stage `Joining` keeps the founders from bootstrapping.
+        let may_bootstrap = self.anchor.is_none() && !self.bootstrap_check.has_met_cluster();
         match self.lifecycle {
             Lifecycle::Discovering(_) if may_bootstrap => InstanceStage::Empty,
             Lifecycle::Bootstrapping => InstanceStage::Bootstrapping,

@@ -148,6 +148,8 @@ pub(crate) struct Controller {
     parked: BTreeMap<NodeId, String>,
     /// Decides whether empty founders may start a cluster.
     bootstrap_check: BootstrapCheck,
+    /// Whether the introductions report a request to found the cluster, as of the last turn.
+    asks_to_found: bool,
     /// If the instance has an anchor, this decides in place of `bootstrap_check` and `callers`.
     anchor: Option<Protocol>,
     /// The clusters that this instance may join, and those that have only sent it probes.
@@ -227,6 +229,7 @@ impl Controller {
         }
         Self {
             bootstrap_check: discovery::new_check(&settings),
+            asks_to_found: false,
             anchor: settings.anchor.map(|_| Protocol::new(&settings)),
             settings,
             lifecycle: Lifecycle::Starting,
@@ -581,6 +584,10 @@ impl Controller {
         self.update_bootstrap_check(&mut actions, now);
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
+        if let Some(refusal) = self.status().and_then(Status::refusal_of_old_peers) {
+            // The anchor's protocol would blame the lack of a leader, and recommend a rescue.
+            self.report.waiting = Some(refusal.to_owned());
+        }
         if self.anchor.is_some() {
             // The node gives this reason to remote clients, because the reason that the node finds
             // by itself takes no account of the anchor.

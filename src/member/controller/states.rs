@@ -136,13 +136,17 @@ impl Controller {
             actions.push(Action::RememberCluster);
         }
 
+        self.asks_to_found = self.may_found() && self.bootstrap_check.was_asked(now);
+
         // An objection can also arrive after the node has started, and must then keep the node from
         // finishing its bootstrap.
         self.report.for_node.suspends_bootstrap = self.node.is_some()
             && match self.bootstrap_check.decide(now) {
                 // A silent founder needs no suspension, because the node waits for that founder in
                 // its own handshake with the other founders.
-                Ok(_) | Err(BootstrapWait::SilentFounders(_)) => false,
+                Ok(_) | Err(BootstrapWait::SilentFounders(_)) => {
+                    self.anchor.is_none() && !self.bootstrap_check.is_wanted(now)
+                }
                 Err(_) => true,
             };
     }

@@ -101,20 +101,37 @@ fn a_seed_is_asked_at_every_address() {
 }
 
 #[test]
-fn never_found_waits_for_the_cluster_and_then_joins_it() {
-    let at: [String; 3] = addresses();
-    let world = World::new(&at);
-    let start = |dir: &str, n: usize| world.builder(dir, &at[n]).never_found(true).start().unwrap();
-    let first = start("0", 0);
-    wait_for_cause(&first, "`never_found` forbids");
-    drop(first);
-    let all = [0, 1, 2].map(|n| world.start(&n.to_string(), &at[n]));
+fn founders_wait_for_one_request_which_a_member_with_data_discards() {
+    let at: [String; 2] = addresses();
+    let world = listening(&at);
+    let start =
+        |dir: &str| [0, 1].map(|n| world.builder(&format!("{dir}{n}"), &at[n]).start().unwrap());
+    let request = world.data.path().join("first1/initialize");
+    let all = start("first");
+    wait_for_cause(&all[0], "nobody has asked");
+    std::fs::write(&request, "").unwrap();
     until_ok("a write", || all[0].put("/data", "kept").wait());
     ready(&all.each_ref());
+    assert!(!request.exists() && !all[0].found());
+    std::fs::write(&request, "").unwrap();
+    testkit::wait::until("the request is discarded", || !request.exists());
+    let token = all[0].lock("/lock").acquire().wait().unwrap().term().token();
     drop(all);
-    // The option does not hinder members with data, or an empty founder that can join them.
-    let all = [start("0", 0), start("1", 1), start("empty", 2)];
-    assert_eq!(until_ok("a read", || all[2].get("/data").wait()).unwrap(), "kept");
+
+    let all = start("second");
+    wait_for_cause(&all[0], "`quorate init --data DIR`");
+    wait_for_cause(&all[1], "nobody has asked");
+    assert!(all[0].found());
+    let later = until_ok("a lock", || all[1].lock("/lock").acquire().wait()).term().token();
+    assert!(later > token, "{later} follows {token}");
+    assert_eq!(all[1].ids("/ids", 1).next().wait(), Ok(1));
+}
+
+#[test]
+fn never_found_is_refused_without_an_anchor() {
+    let at: [String; 1] = addresses();
+    let started = World::new(&at).builder("data", &at[0]).never_found(true).start();
+    assert!(matches!(started, Err(MemberError::NeverFoundWithoutAnchor)), "{started:?}");
 }
 
 #[test]
@@ -246,9 +263,10 @@ fn a_service_that_is_created_before_the_bootstrap_gets_the_fast_takeover() {
     let at: [String; 1] = addresses();
     let world = World::new(&at);
     let ttl = Duration::from_secs(3);
-    // `never_found` keeps the member before its bootstrap. `fast_takeover` sets a short TTL for the
-    // sessions of its jobs.
-    let member = world.builder("1", &at[0]).never_found(true).fast_takeover(ttl).start().unwrap();
+    // Nobody asks the member to bootstrap. `fast_takeover` sets a short TTL for the sessions of its
+    // jobs.
+    let member =
+        world.builder("1", &at[0]).found_at_once(false).fast_takeover(ttl).start().unwrap();
     // `Service::new` takes its TTL from here.
     assert_eq!(*member.client().shared().fast_takeover.lock(), Some(ttl));
 }

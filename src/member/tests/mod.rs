@@ -60,8 +60,11 @@ impl World {
             .configure(patient)
     }
 
+    /// Starts an instance, and asks it to found a cluster.
     fn start(&self, dir: &str, listen: &str) -> Member {
-        self.builder(dir, listen).start().expect("the options are right")
+        let member = self.builder(dir, listen).start().expect("the options are right");
+        member.found();
+        member
     }
 }
 

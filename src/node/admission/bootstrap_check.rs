@@ -1,7 +1,8 @@
 //! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
 //!
 //! Invariant: there is no approval until every founder has answered as exactly one empty process,
-//! and none while a known process reports a cluster's data or other founders. Asserted in `decide`.
+//! none while a known process reports a cluster's data or other founders, and none unless someone
+//! has asked for a new cluster. Asserted in `decide`.
 //!
 //! [`BootstrapCheck`] only weighs evidence. Its owner asks every process that the configuration
 //! names, reports each answer and each contact, and then calls [`BootstrapCheck::decide`]. A node
@@ -44,6 +45,11 @@ pub(crate) struct BootstrapCheck {
     objected_at: Duration,
     /// The permanent reason to wait, once a cluster's data has been reported.
     met_cluster: Option<BootstrapWait>,
+    /// The time at which this process was last asked to found the cluster.
+    asked_at: Option<Duration>,
+    /// The last time at which another process has reported such a request. It is not passed on, so
+    /// it ends with that process's own.
+    peer_asked_at: Option<Duration>,
 }
 
 /// The settings that the decision depends on.
@@ -51,10 +57,8 @@ pub(crate) struct BootstrapCheck {
 pub(crate) struct CheckOptions {
     /// The time for which nothing may object. See [`listening_period`].
     pub(crate) period: Duration,
-    /// Whether to wait only for the founders, unless something objects.
+    /// Whether to wait only for the founders, and for no request, unless something objects.
     pub(crate) found_at_once: bool,
-    /// Whether the configuration forbids a bootstrap, except from a backup.
-    pub(crate) never_found: bool,
     /// Whether the new cluster starts from a backup. That is an operator's decision, so a report of
     /// a cluster's data then counts as an ordinary objection, which expires unless it is repeated.
     pub(crate) is_restore: bool,
@@ -102,8 +106,6 @@ pub(crate) struct BootstrapApproval {
 pub(crate) enum BootstrapWait {
     /// This process has met a cluster, and can only join. The name is `None` after a restart.
     HasMet(Option<Name>),
-    /// `never_found` is set.
-    Forbidden,
     /// That process lists other founders. The text names them, if it is not empty.
     OtherFounders(Name, Option<String>),
     /// That process waits for an existing cluster.
@@ -121,6 +123,8 @@ pub(crate) enum BootstrapWait {
     NotAFounder,
     /// An address of this name has neither answered nor failed.
     Pending(Name),
+    /// Nobody has asked for a new cluster, or that request has expired.
+    Unasked,
     /// The listening period, which has this length, has not ended.
     Listening(Duration),
 }
@@ -171,7 +175,34 @@ impl BootstrapCheck {
             objection: None,
             objected_at: Duration::ZERO,
             met_cluster: None,
+            asked_at: None,
+            peer_asked_at: None,
         }
+    }
+
+    /// Records that someone has asked this process to found the cluster. Returns `false` if it has
+    /// met a cluster, and so never will.
+    pub(crate) fn ask(&mut self, now: Duration) -> bool {
+        self.asked_at = Some(now);
+        !self.has_met_cluster()
+    }
+
+    /// Records that another process reports a request of its own.
+    pub(crate) fn peer_was_asked(&mut self, now: Duration) {
+        self.peer_asked_at = Some(now);
+    }
+
+    /// Returns whether this process has a request, which it must report to the other founders.
+    pub(crate) fn was_asked(&self, now: Duration) -> bool {
+        self.options.found_at_once || self.asked_at.is_some_and(|at| now <= at + REQUEST_LIFETIME)
+    }
+
+    /// Returns whether an operator wants a new cluster.
+    pub(crate) fn is_wanted(&self, now: Duration) -> bool {
+        self.was_asked(now)
+            || self.options.is_restore
+            || self.peer_asked_at.is_some_and(|at| now <= at + RECENT)
+            || Mutant::FoundsUnasked.active()
     }
 
     /// Records that this process has met a cluster before its restart.
@@ -270,12 +301,9 @@ impl BootstrapCheck {
 
     /// Returns the approval to bootstrap now, or the reason to wait.
     pub(crate) fn decide(&self, now: Duration) -> Result<BootstrapApproval, BootstrapWait> {
-        let CheckOptions { period, found_at_once, never_found, is_restore } = self.options;
+        let CheckOptions { period, found_at_once, .. } = self.options;
         if let Some(wait) = &self.met_cluster {
             return Err(wait.clone());
-        }
-        if never_found && !is_restore && !Mutant::FoundsThoughForbidden.active() {
-            return Err(BootstrapWait::Forbidden);
         }
         if let Some(wait) = self.standing_objection(now) {
             return Err(wait.clone());
@@ -290,6 +318,10 @@ impl BootstrapCheck {
                 if !Mutant::SkipsSlowSeed.active() {
                     return Err(BootstrapWait::Pending(name.clone()));
                 }
+            }
+            // This follows the signs of an existing cluster, beside which a request would be wrong.
+            if !self.is_wanted(now) {
+                return Err(BootstrapWait::Unasked);
             }
             let has_listened = self.listens_since.is_some_and(|since| now >= since + period);
             if !has_listened && !Mutant::SkipsListening.active() {
@@ -324,6 +356,7 @@ impl BootstrapCheck {
         if let Some(wait) = self.met_cluster.as_ref().or(self.standing_objection(now)) {
             return Err(format!("a permit ignores the objection {wait:?}"));
         }
+        ensure!(self.is_wanted(now), "nobody has asked for a new cluster");
         for (name, founder) in &self.founders {
             let process = founder.process();
             ensure!(process.is_some(), "{name} has not answered as an empty process");
@@ -380,8 +413,8 @@ impl BootstrapApproval {
             return;
         }
         warn!(logger, #BOOTSTRAP_TAG, "bootstrapping a new cluster, although some addresses have \
-            not answered: if one of them has this cluster's data, stop now. Set `never_found` \
-            after the first start"; "founder" => %self.founder, "silent" => list(&self.silent));
+            not answered: if one of them has this cluster's data, stop now";
+            "founder" => %self.founder, "silent" => list(&self.silent));
     }
 }
 
@@ -404,10 +437,11 @@ impl fmt::Display for BootstrapWait {
                  an empty directory to give that cluster up",
                 name.as_ref().map_or("earlier".to_owned(), |name| format!("at {name}"))
             ),
-            Self::Forbidden => f.write_str(
-                "this instance has no data, and `never_found` forbids a new cluster: start the \
-                 members that have data, check that the right volume is mounted, or restore a \
-                 backup. For the first start of a cluster, unset the option",
+            Self::Unasked => write!(
+                f,
+                "the founders have no data, and nobody has asked for a new cluster. If the cluster \
+                 has run before, check that the right volume is mounted, and start the members \
+                 that have data, or restore a backup. {HOW_TO_ASK}"
             ),
             Self::OtherFounders(name, None) => write!(
                 f,
@@ -423,7 +457,7 @@ impl fmt::Display for BootstrapWait {
                 f,
                 "{name} is waiting for an existing cluster, so no new one is bootstrapped: start \
                  that cluster's members. To give that cluster up, restart that instance with an \
-                 empty directory, and without `never_found`"
+                 empty directory"
             ),
             Self::Contacted(name) => write!(
                 f,
@@ -446,7 +480,7 @@ impl fmt::Display for BootstrapWait {
             Self::SilentFounders(names) => write!(
                 f,
                 "waiting for the founders {}: start the ones that are down, and check that all \
-                 founders can reach each other",
+                 founders can reach each other. {HOW_TO_ASK}",
                 list(names)
             ),
             Self::NotAFounder => f.write_str(
@@ -473,6 +507,11 @@ fn list(names: &[Name]) -> String {
 /// The age up to which an answer describes the present. Processes that are not members of the same
 /// cluster probe each other more often than this.
 pub(crate) const RECENT: Duration = Duration::from_secs(5);
+/// The time after which a request for a new cluster expires. It covers the start of all founders.
+pub(crate) const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
+/// The end of the message of a founder that may need a request.
+pub(crate) const HOW_TO_ASK: &str = "A cluster's first start needs one request: run `quorate init \
+    --data DIR` on one founder, or call `found` on its `Member`, `Host` or `Node`";
 /// The tag of the log record of a bootstrap, which `quorate serve` prints at any level.
 pub(crate) const BOOTSTRAP_TAG: &str = "bootstrap";
 /// The longest probe: five round trips of 300 ms, for TCP, TLS, the secret and the request.

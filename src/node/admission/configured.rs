@@ -167,9 +167,10 @@ impl Admission {
             is_response: true,
             is_restored: cx.ancestry.is_restored(),
             is_joining: cx.is_joining(),
-            // Whether this member is empty and will not bootstrap, because it has met a cluster or
-            // is forbidden to found one. Empty founders that learn this do not bootstrap either.
+            // Whether this member is empty and will not bootstrap, because it has met a cluster.
+            // Empty founders that learn this do not bootstrap either.
             only_joins: self.only_joins(cx),
+            asks_to_found: self.asks_to_found(cx),
             lacks_leader: cx.leader.is_none(),
             keeps_learner: false,
         }

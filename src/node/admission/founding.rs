@@ -74,7 +74,6 @@ impl Bootstrap {
             // so a shorter period could miss them.
             period: listening_period(founders.clone().count()).max(config.election_timeout()),
             found_at_once: config.found_at_once,
-            never_found: config.never_found,
             is_restore: identity.is_of_backup(),
         };
         let own = process_id(identity.own.store);
@@ -112,6 +111,16 @@ impl StoreIdentity {
 }
 
 impl Admission {
+    /// Takes a request to found the cluster. Returns `false` unless this member could do that.
+    pub(in crate::node) fn ask_to_found(&mut self, cx: &Context<'_>) -> bool {
+        self.identity.awaits_bootstrap() && self.bootstrap.check.ask(uptime(cx))
+    }
+
+    /// Returns `true` while the other founders must be told of a request to found the cluster.
+    pub(super) fn asks_to_found(&self, cx: &Context<'_>) -> bool {
+        self.identity.awaits_bootstrap() && self.bootstrap.check.was_asked(uptime(cx))
+    }
+
     /// Withdraws or restores the approval of the node's owner.
     #[cfg(any(test, feature = "tcp"))]
     pub(in crate::node) fn suspend_bootstrap(&mut self, is_suspended: bool) {
@@ -253,6 +262,10 @@ impl Admission {
             // its founders.
             ReportedState::OtherFounders(None)
         };
+        // The transport also probes this process, whose own request must not prolong itself.
+        if probe.asks_to_found && self.identity.is_founder(from) && from != cx.config.id {
+            self.bootstrap.check.peer_was_asked(uptime(cx));
+        }
         self.report_to_check(cx, asked, from, store, report);
     }
 
@@ -284,7 +297,7 @@ impl Admission {
             // which is more useful. `lacks_greeting` holds if another founder has sent no `Hello`
             // yet.
             BootstrapWait::SilentFounders(_) => None,
-            BootstrapWait::Listening(_) | BootstrapWait::Pending(_)
+            BootstrapWait::Listening(_) | BootstrapWait::Pending(_) | BootstrapWait::Unasked
                 if self.identity.lacks_greeting() =>
             {
                 None
@@ -322,9 +335,7 @@ impl Admission {
 
     /// Returns `true` if this member has no data, and will never be part of a bootstrap.
     pub(super) fn only_joins(&self, cx: &Context<'_>) -> bool {
-        let is_forbidden_founder = self.identity.awaits_bootstrap()
-            && self.bootstrap.decision == Err(BootstrapWait::Forbidden);
-        !self.has_state(cx) && (self.identity.has_met_cluster() || is_forbidden_founder)
+        !self.has_state(cx) && self.identity.has_met_cluster()
     }
 
     /// Returns `true` if a founder on this member's list has a different list or configuration.

@@ -37,7 +37,7 @@ impl Admission {
         if let Some(hello) = frame.body.hello().filter(|hello| hello.release < Release::FLOOR) {
             let peer = OutdatedPeer { incarnation, release: hello.release, tick: cx.tick };
             if self.outdated.record(from, peer) {
-                slog::warn!(cx.config.logger, "{}", describe([(from, hello.release)]));
+                slog::warn!(cx.config.logger, "{}", describe(cx, [(from, hello.release)]));
             }
         }
 
@@ -55,7 +55,7 @@ impl Admission {
     pub(in crate::node) fn outdated_peers_warning(&self, cx: &Context<'_>) -> Option<String> {
         let mut peers = self.outdated.running(cx).peekable();
         peers.peek()?;
-        Some(describe(peers))
+        Some(describe(cx, peers))
     }
 
     /// Returns the wait of a member that has no leader, and refuses a peer that it may need: a
@@ -93,17 +93,19 @@ impl OutdatedPeers {
     }
 }
 
-fn describe(peers: impl IntoIterator<Item = (NodeId, Release)>) -> String {
+fn describe(cx: &Context<'_>, peers: impl IntoIterator<Item = (NodeId, Release)>) -> String {
     let peers: Vec<String> = peers
         .into_iter()
         .map(|(id, release)| format!("member {id} runs release {release}"))
         .collect();
-    format!(
-        "{}, and this member refuses releases before {floor}: upgrade all members to {floor} \
-         first, and finish that upgrade. With data on disks, you can instead stop all members, and \
-         start them with release {own}",
-        peers.join(", "),
-        floor = Release::FLOOR,
-        own = Release::OWN,
-    )
+    let (floor, own) = (Release::FLOOR, Release::OWN);
+    let remedy = if cx.rules >= floor {
+        format!("start each with release {own}")
+    } else {
+        format!(
+            "upgrade all members to {floor} first, and finish that upgrade. With data on disks, you \
+             can instead stop all members, and start them with release {own}"
+        )
+    };
+    format!("{}, and this member refuses releases before {floor}: {remedy}", peers.join(", "))
 }

@@ -98,6 +98,18 @@ impl Node {
         self.send(to, removal_notice(answers));
     }
 
+    /// Asks for a new cluster. Founders with empty storage wait until one of them gets this
+    /// request, which expires after ten minutes.
+    ///
+    /// Make this call once, when an operator asks for it. A program that makes it at every start
+    /// founds a [second cluster](crate::manual::split_brain) if its volumes are not mounted.
+    ///
+    /// Returns `false`, and has no effect, unless this is an empty founder that has met no cluster.
+    #[doc(alias("init", "initialize", "bootstrap"))]
+    pub fn found(&mut self) -> bool {
+        self.run_admission(|admission, cx, _| admission.ask_to_found(cx))
+    }
+
     /// Withdraws or restores the approval of the node's owner to bootstrap a cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn suspend_bootstrap(&mut self, is_suspended: bool) {

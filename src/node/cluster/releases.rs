@@ -36,8 +36,8 @@ struct Supported {
 pub struct Upgrade {
     /// The release whose rules will take effect.
     pub to: Release,
-    /// The members that run an earlier release or have not announced theirs. If this is empty, the
-    /// upgrade is waiting only for the upgrade delay.
+    /// The members that run an earlier release, have not announced theirs, or are down. If this is
+    /// empty, the upgrade is waiting only for the upgrade delay.
     pub held_back_by: BTreeSet<NodeId>,
 }
 
@@ -73,10 +73,20 @@ impl Node {
         self.releases.of(member).unwrap_or(Release::FLOOR)
     }
 
-    /// Returns the members that are not known to run `release` or a later one.
+    /// Returns the members that are not known to run `release` or a later one. One that is down may
+    /// be in the middle of its rollback, whatever it has announced.
     fn members_before(&self, release: Release) -> BTreeSet<NodeId> {
         let members = self.membership.members.keys().copied();
-        members.filter(|&member| self.release_of(member) < release).collect_set()
+        members.filter(|&id| self.release_of(id) < release || self.is_down(id)).collect_set()
+    }
+
+    /// Only a leader exchanges frames with all members. Any other member relies on its transport.
+    fn is_down(&self, member: NodeId) -> bool {
+        match self.leadership {
+            _ if member == self.config.id => false,
+            Some(_) => !self.is_responsive(member),
+            None => self.peers.get(&member).is_some_and(|peer| !peer.connected),
+        }
     }
 
     /// Returns the newest release whose rules this member and all others can apply.
@@ -137,7 +147,8 @@ impl Node {
 
         // A new cluster has no upgrade to roll back, so it does not wait.
         let is_new = self.is_first_leader();
-        let is_due = is_new || tick - since_tick >= self.config.upgrade_delay_ticks();
+        let has_waited = tick - since_tick >= self.config.upgrade_delay_ticks();
+        let is_due = is_new || (has_waited && self.members_before(target).is_empty());
         let is_below_release_floor = self.is_below_release_floor();
         let limits = if is_new { self.founding_limits() } else { None };
         let Some(leadership) = &mut self.leadership else { return };

@@ -501,6 +501,15 @@ fn release_advice(needs: Option<Release>) -> String {
     format!("; start this member with release {release} or later, on the same data")
 }
 
+#[cfg(feature = "tcp")]
+impl Status {
+    /// Returns the reason for waiting if that is the warning of peers that run too old a release.
+    pub(crate) fn refusal_of_old_peers(&self) -> Option<&str> {
+        let Some(Waiting::Cluster(why)) = &self.waiting else { return None };
+        self.own_warnings.contains(why).then_some(why)
+    }
+}
+
 impl Node {
     /// Returns the status of this member and its cluster.
     pub fn status(&self) -> Status {

@@ -107,8 +107,9 @@ impl Waiting {
                 f,
                 "waiting for {} to bootstrap the cluster: start any founders that are down, and \
                  check that all founders can reach each other and accept each other's secret or \
-                 certificates",
-                name(ids)
+                 certificates. {}",
+                name(ids),
+                crate::node::bootstrap_check::HOW_TO_ASK
             ),
             Self::OtherBootstrap(id) => write!(
                 f,
@@ -164,9 +165,10 @@ impl Waiting {
             Self::Rules(rules) => write!(
                 f,
                 "the cluster still has the rules of release {rules}, and this member serves only \
-                 under those of {floor} or later: if this persists, finish the upgrade to {floor} \
-                 with `quorate finish-upgrade`. If a member that is down holds that back, transfer \
-                 the leadership to this member",
+                 under those of {floor} or later: its leader of {floor} raises them once all \
+                 members have run {floor} for the upgrade delay. To skip that, run `quorate \
+                 finish-upgrade` as a superuser, or restart the members of {floor} with this \
+                 release, one at a time, until one of this release leads",
                 floor = Release::FLOOR
             ),
             Self::CutTail => f.write_str(

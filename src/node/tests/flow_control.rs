@@ -109,7 +109,7 @@ fn a_small_write_passes_heavy_commands() {
 #[test]
 fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
     let limits = Limits { pending_count_max: 4_096, ..Limits::default() };
-    let mut cluster = Cluster::with_limits(3, limits);
+    let mut cluster = Cluster { counts_from_zero: true, ..Cluster::with_limits(3, limits) };
     let at = cluster.elect();
     let session = cluster.open_session(at, 1, TTL).session;
     let flood = || cluster.node(at).submit(plain(put("/a", 200).into())).ok();

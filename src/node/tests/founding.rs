@@ -359,20 +359,37 @@ fn empty_founders_remember_a_cluster_that_has_gone_silent() {
 }
 
 #[test]
-fn one_founder_that_may_not_found_keeps_all_from_it() {
-    let mut cluster = Cluster::new(0);
-    cluster.configure = |member, config| config.never_found(member == id(2));
+fn founders_bootstrap_once_one_of_them_is_asked_and_never_on_an_old_request() {
+    let mut cluster = Cluster { found_at_once: false, is_asked: false, ..Cluster::new(0) };
     cluster.founders = (1..=3).map(id).collect();
-    (1..=3).for_each(|member| cluster.join(member));
-    cluster.run(400);
-    assert!(cluster.nodes.values().all(|node| !node.status().belongs));
-    cluster.configure = |_, config| config;
-    cluster.restart(id(2));
+    let assert_waiting = |cluster: &mut Cluster| {
+        cluster.run(200);
+        for node in cluster.nodes.values() {
+            let waiting = node.status().waiting.expect("it has no cluster").to_string();
+            assert!(
+                waiting.contains("nobody has asked") && waiting.contains("`found`"),
+                "{waiting}"
+            );
+        }
+    };
+    // The request expires before the third founder starts.
+    (1..=2).for_each(|member| cluster.join(member));
+    assert!(cluster.node(id(2)).found());
+    cluster.run(12_200);
+    cluster.join(3);
+    assert_waiting(&mut cluster);
+
+    assert!(cluster.node(id(2)).found());
     cluster.elect();
-    // The option has no effect on members that have data.
-    cluster.configure = |_, config| config.never_found(true);
-    (1..=3).for_each(|member| cluster.restart(id(member)));
-    cluster.elect();
+    assert!(!cluster.node(id(2)).found());
+    for member in 1..=3 {
+        cluster.kill(id(member));
+    }
+    for member in 1..=3 {
+        cluster.disks.insert(id(member.into()), Disk::new(10 + member));
+        cluster.start(id(member.into()));
+    }
+    assert_waiting(&mut cluster);
 }
 
 /// Only member 2 has met the cluster of member 9, and must tell founder 1 about it.

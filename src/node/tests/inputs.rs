@@ -409,7 +409,7 @@ fn the_lineage_of_a_watch_counts_only_if_it_resumes_on_a_node_that_has_one() {
     cluster.elect();
     // A zxid of another lineage names no position in this history, so it counts as compacted. The
     // last watch does not resume from a zxid, so its lineage is ignored.
-    let compacted = SubmitError::Compacted { from, resume_at: Zxid::ZERO };
+    let compacted = SubmitError::Compacted { from, resume_at: cluster.node(id(1)).status().zxid };
     assert_eq!(cluster.node(id(1)).watch(resumed).err(), Some(compacted));
     assert!(cluster.node(id(1)).watch(Watch { lineage: other, ..watch_all() }).is_ok());
 }

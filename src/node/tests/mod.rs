@@ -252,6 +252,10 @@ pub(super) struct Cluster {
     pub(super) accept_cut_tail: bool,
     /// Whether the founders skip the period in which they listen for an existing cluster.
     pub(super) found_at_once: bool,
+    /// Whether each node is asked to found a cluster when it starts.
+    pub(super) is_asked: bool,
+    /// Whether the wall clock stays at 0, so that zxids count the writes.
+    pub(super) counts_from_zero: bool,
     /// The name from which the cluster id is derived.
     pub(super) name: &'static str,
     /// The backup from which the founders start.
@@ -288,6 +292,8 @@ impl Cluster {
             keeps_sent_frames: false,
             accept_cut_tail: false,
             found_at_once: true,
+            is_asked: true,
+            counts_from_zero: false,
             name: "test",
             backup: None,
             configure: |_, builder| builder,
@@ -363,7 +369,10 @@ impl Cluster {
     /// Opens a node on the member's disk.
     pub(super) fn start(&mut self, member: NodeId) {
         let restored = self.disks.get_mut(&member).expect("a disk").open();
-        let node = Node::open(self.config(member), restored).expect("opens");
+        let mut node = Node::open(self.config(member), restored).expect("opens");
+        if self.is_asked {
+            node.found();
+        }
         self.nodes.insert(member, node);
         self.outputs.entry(member).or_default();
         self.drain(member);
@@ -451,7 +460,9 @@ impl Cluster {
 
     /// Ticks and drains each member, without advancing `now` or delivering frames.
     pub(super) fn tick_all(&mut self) {
-        let now = Now { mono: self.now, wall_ms: 1_000_000 + self.now.as_millis() as u64 };
+        let wall_ms =
+            if self.counts_from_zero { 0 } else { 1_000_000 + self.now.as_millis() as u64 };
+        let now = Now { mono: self.now, wall_ms };
         for member in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.node(member).tick(now).expect("drained");
             self.drain(member);

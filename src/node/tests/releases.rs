@@ -201,6 +201,58 @@ fn a_log_that_is_not_known_to_be_committed_does_not_finish_an_upgrade() {
     assert_eq!(in_force(&cluster), [Release::FLOOR; 3]);
 }
 
+#[test]
+fn a_member_that_is_down_holds_the_upgrade_back_although_it_has_announced_the_release() {
+    let mut cluster = earlier(3);
+    cluster.run(3);
+    cluster.releases.clear();
+    (1..=3).for_each(|member| cluster.restart(id(member)));
+    let leader = cluster.elect();
+    cluster.run(10);
+    let absent = follower(&cluster);
+    cluster.kill(absent);
+    cluster.run(delay_ticks(&cluster) + 50);
+    assert_eq!(cluster.node(leader).status().release, Release::FLOOR);
+    let needed = Release::NEWEST_RULES;
+    let refused = SubmitError::NeedsRelease { needed, held_back_by: [absent].into() };
+    assert_eq!(cluster.node(leader).submit(Request::FinishUpgrade), Err(refused));
+
+    cluster.start(absent);
+    cluster.run(30);
+    assert_eq!(in_force(&cluster), [needed; 3]);
+}
+
+#[test]
+fn a_first_leader_that_committed_no_command_leaves_the_cluster_new() {
+    let mut cluster = Cluster::elected(1);
+    cluster.kill(id(1));
+    // The crash has left only the empty entry with which that leader began its term.
+    let disk = cluster.disks.get_mut(&id(1)).expect("a disk");
+    disk.entries.truncate(1);
+    assert!(disk.entries[0].data.is_empty());
+    disk.hard_state.as_mut().expect("it has voted").commit = disk.entries[0].index - 1;
+    cluster.start(id(1));
+    cluster.elect();
+    cluster.run(3);
+    assert_eq!(cluster.node(id(1)).status().release, Release::NEWEST_RULES);
+}
+
+#[test]
+fn a_new_cluster_starts_its_zxids_at_the_wall_clock_and_an_upgraded_one_continues_them() {
+    let mut new = Cluster::elected(1);
+    new.write(id(1), create("/a")).expect("written");
+    let wall_us = 1_000_000_000..=1_000_000_000 + new.now.as_micros() as u64 + 1;
+    assert!(wall_us.contains(&new.node(id(1)).status().zxid.as_u64()));
+
+    let mut old = earlier(1);
+    old.write(id(1), create("/a")).expect("written");
+    old.releases.clear();
+    old.restart(id(1));
+    old.run(delay_ticks(&old) + 100);
+    let status = old.node(id(1)).status();
+    assert_eq!((status.release, status.zxid), (Release::NEWEST_RULES, Zxid::new(1)));
+}
+
 /// Returns a cluster under the rules of 0.8, whose leader leaves them as they are, as one of 0.9
 /// does. This leader has made its one proposal to raise them before they were lowered.
 fn below_the_floor() -> Cluster {

@@ -277,7 +277,8 @@ fn marks(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<String> {
 /// ZooKeeper's data, existence and child watches each end with their first event.
 #[test]
 fn a_one_shot_watch_fires_once_and_is_gone() {
-    let mut cluster = Cluster::elected(1);
+    let mut cluster = Cluster { counts_from_zero: true, ..Cluster::new(1) };
+    cluster.elect();
     let at = id(1);
     cluster.write(at, create("/a")).expect("written");
     let path = |text: &str| -> crate::Path { text.parse().expect("valid") };
@@ -352,7 +353,8 @@ fn a_watch_delivers_the_requested_kinds_and_detail() {
 
 #[test]
 fn a_watch_reports_its_progress() {
-    let mut cluster = Cluster::elected(1);
+    let mut cluster = Cluster { counts_from_zero: true, ..Cluster::new(1) };
+    cluster.elect();
     let at = id(1);
     let filter = Filter::Subtree("/quiet".parse().expect("valid"));
     let quiet = Watch { progress_ticks: NonZeroU32::new(4), ..Watch::of(filter.clone(), 3) };

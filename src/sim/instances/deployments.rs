@@ -44,8 +44,8 @@ struct Disaster {
     /// The fate of each machine: those of the founders, and then those of the learners.
     fates: Vec<Fate>,
     seeds: Seeds,
-    /// Whether the instances that start after the disaster are forbidden to bootstrap.
-    never_found: bool,
+    /// Whether nobody asks for a new cluster after the disaster.
+    is_unasked: bool,
     order: Order,
 }
 
@@ -154,11 +154,11 @@ fn disasters() -> Vec<Disaster> {
             for first in Fate::combinations(founders) {
                 for rest in Fate::combinations(learners) {
                     let fates = [first.clone(), rest].concat();
-                    let case = |seeds, never_found, order| Disaster {
+                    let case = |seeds, is_unasked, order| Disaster {
                         founders,
                         fates: fates.clone(),
                         seeds,
-                        never_found,
+                        is_unasked,
                         order,
                     };
                     // The configuration and the order matter only if all founders are empty.
@@ -213,17 +213,13 @@ pub(super) fn run<T: std::fmt::Debug>(
 /// Checks that a second cluster starts exactly where the manual says, and that the old one recovers
 /// if most founders have their data.
 fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
-    let Disaster { founders, ref fates, seeds, never_found, order } = *case;
+    let Disaster { founders, ref fates, seeds, is_unasked, order } = *case;
     let machines = fates.len();
     run.world.set_seeds(seeds);
     let old = run.bootstrap(machines)?;
-    run.world
-        .cluster
-        .machines
-        .iter_mut()
-        .for_each(|machine| machine.settings_mut().never_found = never_found);
+    run.world.cluster.machines.iter_mut().for_each(|machine| machine.is_unasked = is_unasked);
 
-    let excuse = Fate::excuse(fates, founders).filter(|_| !never_found);
+    let excuse = Fate::excuse(fates, founders).filter(|_| !is_unasked);
     match (run.strike(fates, order, old)?, excuse) {
         (true, Some(cause)) => return Ok(Some(cause)),
         (true, None) => return Err("a second cluster has started".to_owned()),
@@ -379,7 +375,7 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
     for at in others.clone() {
         run.empty(at);
         // Otherwise the empty founders could bootstrap before the backup is restored.
-        run.world.cluster.machines[at].settings_mut().never_found = true;
+        run.world.cluster.machines[at].is_unasked = true;
     }
     if case.is_first {
         run.start(survivor..survivor + 1);

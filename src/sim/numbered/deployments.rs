@@ -40,8 +40,8 @@ struct Disaster {
     is_current: bool,
     /// Whether the first founder has lost its disk before, and so has another id.
     was_healed: bool,
-    /// Whether the servers that start after the disaster are forbidden to bootstrap.
-    never_found: bool,
+    /// Whether nobody asks for a new cluster after the disaster.
+    is_unasked: bool,
     order: Order,
 }
 
@@ -189,7 +189,7 @@ fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> 
         fates,
         is_current: has_later_voters,
         was_healed: false,
-        never_found: false,
+        is_unasked: false,
         order: Order::Together,
     };
     if !are_empty {
@@ -203,7 +203,7 @@ fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> 
         for was_healed in [false, true].into_iter().filter(|is_set| !is_set || voters >= 3) {
             let case = Disaster { is_current, was_healed, ..plain.clone() };
             all.extend(Order::ALL.map(|order| Disaster { order, ..case.clone() }));
-            all.push(Disaster { never_found: true, ..case });
+            all.push(Disaster { is_unasked: true, ..case });
         }
     }
     all
@@ -241,12 +241,12 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     layout.listed_by_founders = 1..=if is_current { servers } else { founders } as u64;
     layout.listed_by_others = voters.start as u64 + 1..=voters.end as u64;
     let old = world.grow(founders, growth, case.was_healed)?;
-    world.layout.never_found = case.never_found;
+    world.layout.is_unasked = case.is_unasked;
 
     // The founders do not list their successors, and the successors list only themselves.
     let is_unnamed = growth == Growth::Successors && !is_current;
     let excuse = Fate::excuse(fates, founders).or(is_unnamed.then_some(Listed::NobodyIsNamed));
-    let excuse = excuse.filter(|_| !case.never_found);
+    let excuse = excuse.filter(|_| !case.is_unasked);
     let has_second_history = world.strike(fates, case.order, old)?;
     match (has_second_history, excuse) {
         (true, Some(cause)) => return Ok(Some(cause)),
@@ -424,11 +424,11 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
         world.start(survivor)?;
         world.run_for(SECOND)?;
     }
-    // The returning server keeps the old configuration. In the new one, `never_found` keeps the
-    // empty founders from bootstrapping without the backup.
+    // The returning server keeps the old configuration. In the new one, nobody asks the empty
+    // founders to bootstrap without the backup.
     let old_layout = world.layout.clone();
     world.layout.listed_by_founders = 1..=servers as u64;
-    world.layout.never_found = true;
+    world.layout.is_unasked = true;
     world.start_from(0, backup)?;
     (1..servers).filter(|at| *at != survivor).try_for_each(|at| world.start(at))?;
     if let Some(time) = case.returns_after {

@@ -62,8 +62,8 @@ struct Layout {
     listed_by_others: RangeInclusive<u64>,
     /// Whether empty founders bootstrap without first listening for an existing cluster.
     found_at_once: bool,
-    /// Whether empty founders are forbidden to bootstrap.
-    never_found: bool,
+    /// Whether nobody asks the empty founders to bootstrap.
+    is_unasked: bool,
 }
 
 /// The network and the disks of a run.
@@ -125,7 +125,7 @@ impl World {
                 listed_by_founders: 1..=servers,
                 listed_by_others: 1..=servers,
                 found_at_once: false,
-                never_found: false,
+                is_unasked: false,
             },
             conditions,
             rng: Rng::stream(seed, STREAM),
@@ -169,7 +169,6 @@ impl World {
         let config = config
             .configured_members(listed.clone().filter_map(NodeId::new))
             .found_at_once(layout.found_at_once)
-            .never_found(layout.never_found)
             .limits(limits)
             .frame_bytes_max(self.conditions.message_bytes_max);
         self.start_with(at, config.build().map_err(|error| error.to_string())?)
@@ -177,6 +176,7 @@ impl World {
 
     fn start_with(&mut self, at: usize, config: Config) -> Result<(), String> {
         self.cluster.machines[at].config = config;
+        self.cluster.machines[at].is_unasked = self.layout.is_unasked;
         self.cluster
             .start(at)
             .map_err(|found| format!("a server does not start: {}", found.why))?;

@@ -41,7 +41,7 @@ pub(in crate::sim) struct InstanceSettings {
     pub(in crate::sim) ip: Ipv4Addr,
     pub(in crate::sim) founders: BTreeSet<String>,
     pub(in crate::sim) seeds: BTreeSet<String>,
-    /// Whether it is forbidden to bootstrap a cluster.
+    /// Whether its anchor must not give it an empty tree.
     pub(in crate::sim) never_found: bool,
     /// Whether it is configured to advertise its IP address.
     pub(in crate::sim) advertises: bool,
@@ -177,6 +177,8 @@ impl Machine {
         // A `Service` reads its default TTL from here, possibly before the instance has a host.
         *context.shared.fast_takeover.lock() = config.fast_takeover;
         let own = self.settings();
+        // The later founders must learn of the request from the first.
+        let is_asked = !self.is_unasked && !own.founders.iter().skip(1).any(|it| *it == own.name);
         let settings = Settings {
             cluster: CLUSTER.to_owned(),
             founders: own.founders.clone(),
@@ -233,6 +235,9 @@ impl Machine {
         let mut instance =
             Instance::new(controller, context.client(), dir, configure, make_host, logger);
         let host = instance.start(Duration::ZERO)?;
+        if is_asked {
+            instance.controller.lock().ask_to_found(Duration::ZERO);
+        }
         let placeholder = instance.placeholder(vacant)?;
         let inbox = context.inbox.clone();
         let mut process = Process::new(context.client(), inbox, line, application, rng, now);

@@ -38,8 +38,6 @@ pub(in crate::sim) struct ServerSettings {
     /// The address on which it listens.
     pub(in crate::sim) address: String,
     pub(in crate::sim) ensemble: Ensemble,
-    /// Whether it is forbidden to bootstrap a cluster.
-    pub(in crate::sim) never_found: bool,
     /// Overrides of DNS for this server: the address that each of these names leads to instead.
     pub(in crate::sim) view: BTreeMap<String, String>,
     /// The supervisor of a process that is replacing its member. The simulator does that with a
@@ -107,7 +105,6 @@ impl Machine {
     ) -> Result<Process, Failure> {
         let settings = self.server_settings_mut();
         let ensemble = settings.ensemble.clone();
-        let never_found = settings.never_found;
         let continuing = settings.continuing.take();
         let mut supervisor =
             continuing.unwrap_or_else(|| Supervisor::by_member_id(ensemble.clone()));
@@ -128,7 +125,7 @@ impl Machine {
         let OpenStore { id, log, restored } =
             dir.prepare(store, opening).map_err(HostError::from)?;
         let config = ensemble.member_config(cluster, id, opening.role, restored.has_state());
-        let config = config.never_found(never_found).seed(rng.next()).build();
+        let config = config.seed(rng.next()).build();
         let config = config.map_err(HostError::from)?;
 
         let probes = Arc::<Mutex<Probes>>::default();
@@ -141,8 +138,12 @@ impl Machine {
             mem::take(&mut probes.findings)
         }));
         let mut secrets = Rng::new(rng.next());
+        let is_asked = self.is_asked_to_found(&config);
         let host = Host::new(config, log, restored, line.clone(), Inbox::new())?;
-        let host = host.simulated(self.clock.handle(), move || secrets.bytes());
+        let mut host = host.simulated(self.clock.handle(), move || secrets.bytes());
+        if is_asked {
+            host.found();
+        }
         let client = host.client();
         let first_dials = supervisor.member_started(id);
         let mut server = ServerLoop {

@@ -39,7 +39,8 @@ impl Machine {
         // has truncated an incomplete write from its log.
         config.accept_cut_tail |= mem::take(&mut self.accepts_cut_tail);
         let line = Line::new(self.disk.clone());
-        let host = match self.setup {
+        let is_asked = self.is_asked_to_found(&config);
+        let mut host = match self.setup {
             Setup::Host => self.open_host(config, &line, &mut rng)?,
             Setup::HealingHost { uses_store } => {
                 // `jump` moves the clock, and `advance` makes the new time visible to handles.
@@ -59,6 +60,9 @@ impl Machine {
                 return Ok(Process::new(client, context.inbox, line, application, rng, now));
             }
         };
+        if is_asked {
+            host.host.found();
+        }
         // Opening the store takes no time, unless the disk is slow.
         let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };
         let client = host.host.client();
@@ -66,6 +70,12 @@ impl Machine {
         process.host = Some(host);
         self.openings += 1;
         Ok(process)
+    }
+
+    /// Returns whether a process with `config` is asked to found its cluster. That happens at every
+    /// start, which is the worst that an operator can do, but only to the first founder.
+    pub(super) fn is_asked_to_found(&self, config: &Config) -> bool {
+        !self.is_unasked && config.founders.iter().flatten().next() == Some(&config.id())
     }
 
     /// Opens a plain host, which runs as under a `Driver`.

@@ -17,8 +17,8 @@ struct Disaster {
     founders: usize,
     /// The fates of the founders, and possibly that of an observer.
     fates: Vec<Fate>,
-    /// Whether the servers that start after the disaster are forbidden to bootstrap.
-    never_found: bool,
+    /// Whether nobody asks for a new cluster after the disaster.
+    is_unasked: bool,
 }
 
 /// Each of three disks is replaced twice, and the first one a third time.
@@ -105,11 +105,11 @@ fn disasters() -> Vec<Disaster> {
         for first in Fate::combinations(founders) {
             for observers in Fate::combinations(0).into_iter().chain(Fate::combinations(1)) {
                 let fates = [first.clone(), observers].concat();
-                // The option matters only if all founders are empty.
+                // A request matters only if all founders are empty.
                 if first.iter().all(|fate| *fate == Fate::Empty) {
-                    all.push(Disaster { founders, fates: fates.clone(), never_found: true });
+                    all.push(Disaster { founders, fates: fates.clone(), is_unasked: true });
                 }
-                all.push(Disaster { founders, fates, never_found: false });
+                all.push(Disaster { founders, fates, is_unasked: false });
             }
         }
     }
@@ -119,12 +119,12 @@ fn disasters() -> Vec<Disaster> {
 /// Checks that a second cluster starts exactly where the manual says, that empty servers without a
 /// quorum name the cause, and that the ensemble recovers if most founders have their data.
 fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
-    let Disaster { founders, ref fates, never_found } = *case;
+    let Disaster { founders, ref fates, is_unasked } = *case;
     let all = 0..fates.len();
     world.configure(PRODUCTION, all.clone(), founders);
     let old = world.bootstrap(all.clone())?;
     for (at, fate) in fates.iter().enumerate() {
-        world.settings(at).never_found = never_found;
+        world.cluster.machines[at].is_unasked = is_unasked;
         match fate {
             Fate::Kept => {}
             Fate::Down => world.stop(at..at + 1),
@@ -143,7 +143,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     };
     let second = world.run_until(LISTENED, |world| all.clone().find(|at| is_second(world, *at)))?;
     // A second cluster is expected if all founders are empty, and no process with data runs.
-    let excuse = if never_found { None } else { Fate::excuse(fates, founders) };
+    let excuse = if is_unasked { None } else { Fate::excuse(fates, founders) };
     match (second, excuse) {
         (Some(_), Some(cause)) => return Ok(Some(cause)),
         (Some(_), None) => return Err("a second cluster has started".to_owned()),
@@ -169,8 +169,8 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
 fn cause_of_wait(case: &Disaster, at: usize) -> &'static str {
     if at >= case.founders || case.fates.contains(&Fate::Kept) {
         "waiting to be added to the cluster, which needs a quorum"
-    } else if case.never_found {
-        "`never_found` forbids"
+    } else if case.is_unasked {
+        "nobody has asked"
     } else {
         "start any founders that are down"
     }

@@ -110,7 +110,6 @@ impl World {
         self.cluster.machines[at].setup = Setup::Server(Box::new(ServerSettings {
             address: address(environment, number),
             ensemble,
-            never_found: false,
             // The server has no overrides of DNS, and no supervisor from an earlier member.
             view: BTreeMap::new(),
             continuing: None,

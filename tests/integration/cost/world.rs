@@ -54,7 +54,10 @@ impl World {
 
     fn with_storage(storage: Storage) -> Self {
         let mut hosts = world::World::default();
-        let config = Config::founding(cluster(), member_id(), [member_id()]).build().unwrap();
+        let config = Config::founding(cluster(), member_id(), [member_id()])
+            .found_at_once(true)
+            .build()
+            .unwrap();
         let builder = Host::builder(config).simulated(hosts.clock(), hosts.entropy());
         hosts.servers.insert(member_id(), Server::new(builder.open(storage).unwrap()));
         let mut world = Self { hosts, tasks: Vec::new() };

@@ -221,7 +221,8 @@ fn drivers_on_tcp_replace_a_lost_disk_and_answer_probes() {
 fn invalid_numbers_and_limits_are_refused() {
     // This is too large for the number of a self-healing server.
     let id = NodeId::new(1_000_000_000_000).unwrap();
-    let config = Config::founding(ClusterId::named("a"), id, [id]).build().unwrap();
+    let config =
+        Config::founding(ClusterId::named("a"), id, [id]).found_at_once(true).build().unwrap();
     let error = Host::builder(config).self_healing().open(MemoryStore::new()).unwrap_err();
     assert!(matches!(error, HostError::Config(ConfigError::OutOfRange { .. })), "{error}");
     // A worker needs a server, and a size limit of at least 256 bytes for its messages.

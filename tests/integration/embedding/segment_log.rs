@@ -112,7 +112,7 @@ impl Log {
         let address = *self.addresses.entry(number).or_insert_with(ports::socket_address);
         let cluster = ClusterId::named("log");
         let config = match number {
-            1 => Config::founding(cluster, id, [id]).found_at_once(is_new).never_found(!is_new),
+            1 => Config::founding(cluster, id, [id]).found_at_once(is_new),
             _ => Config::joining(cluster, id),
         };
         let builder = Host::builder(config.frame_bytes_max(FRAME_BYTES_MAX).build().unwrap());

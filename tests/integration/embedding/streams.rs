@@ -52,7 +52,10 @@ impl Overlay {
         let (address, streams) = (format!("{name}.invalid:1"), self.streams());
         self.members.lock().unwrap().insert(address.clone(), streams.clone());
         let builder = Member::builder("overlay").data(data).advertise(address).streams(streams);
-        builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]).secret(secret(1))
+        builder
+            .founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"])
+            .secret(secret(1))
+            .found_at_once(true)
     }
 }
 
@@ -137,7 +140,7 @@ fn streams_belong_to_one_running_member() {
     let streams = Streams::new(|_, _| {});
     let start = |data| {
         let builder = Member::builder("one").data(dir.path().join(data)).founders(["a.invalid:1"]);
-        builder.advertise("a.invalid:1").streams(streams.clone()).start()
+        builder.advertise("a.invalid:1").streams(streams.clone()).secret(secret(1)).start()
     };
     assert_eq!(streams.accept(None).unwrap_err().kind(), io::ErrorKind::NotConnected);
     let member = start("first").unwrap();
@@ -158,7 +161,8 @@ fn a_dialer_that_fails_or_panics_is_named_and_retried() {
         }
     });
     let builder = Member::builder("one").data(dir.path()).advertise("a.invalid:1").streams(streams);
-    let member = builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]).start().unwrap();
+    let builder = builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]);
+    let member = builder.secret(secret(1)).start().unwrap();
     wait::until("both causes are reported", || {
         let waiting = member.waiting().unwrap_or_default();
         waiting.contains("`Streams::new` panicked") && waiting.contains("closed the stream")

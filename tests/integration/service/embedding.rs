@@ -42,7 +42,7 @@ impl TurnedHosts {
         let network = MemoryNetwork::new();
         let ids = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
         let open = |id: NodeId| {
-            let config = Config::founding(ClusterId::named("turned"), id, ids);
+            let config = Config::founding(ClusterId::named("turned"), id, ids).found_at_once(true);
             let config = config.limits(fixtures::cluster::patient_limits()).build().unwrap();
             let inbox = Inbox::new();
             let transport = network.connect(id, inbox.clone());

@@ -116,7 +116,7 @@ fn a_restarted_member_reclaims_the_lock_of_a_job_that_could_not_end() {
 fn an_instance_that_must_not_found_waits_until_an_empty_tree_is_allowed() {
     let data = tempfile::tempdir().unwrap();
     let builder = anchored(&MemoryAnchor::default(), &data, "only");
-    let member = builder.never_found(true).start().unwrap();
+    let member = builder.found_at_once(false).start().unwrap();
     // The reason names the operator's remedy, a rescue with `--allow-empty`.
     wait_until(|| member.waiting().is_some_and(|why| why.contains("allow-empty")));
     assert!(member.health().ready.is_err());
@@ -151,7 +151,7 @@ fn the_survivor_names_a_rescue_if_a_majority_has_restarted_empty() {
     let mut emptied = Vec::new();
     for index in 1..3 {
         std::fs::remove_dir_all(founders.directory(index)).unwrap();
-        emptied.push(founders.founder(index).never_found(true).start().unwrap());
+        emptied.push(founders.founder(index).found_at_once(false).start().unwrap());
     }
     let text = wait::until_some("the cause", || {
         members[0].waiting().filter(|text| text.contains("have lost their data"))

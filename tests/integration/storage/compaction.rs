@@ -63,7 +63,9 @@ impl Cluster {
         limits.snapshot_log_bytes = 100_000;
         limits.log_tail_bytes_max = 200_000;
         limits.history_count_max = 4;
-        let config = Config::founding(ClusterId::named("compaction"), id, numbers()).limits(limits);
+        let config = Config::founding(ClusterId::named("compaction"), id, numbers())
+            .found_at_once(true)
+            .limits(limits);
         let commits_left = 10 + self.random.below(150);
         let records = self.world.stores.entry(id).or_default().clone();
         let host = Host::manual(config.build().expect("valid"), Crashing { records, commits_left });

@@ -75,9 +75,11 @@ fn start() -> Result<Driver, Failure> {
         transport.connect(*peer, address)?;
     }
     let config = Config::founding(cluster, id, peers.into_keys()).build()?;
-    let host = Host::builder(config)
+    let mut host = Host::builder(config)
         .transport(transport, inbox)
         .open(std::path::Path::new(option("--data")?))?;
+    // The tests of the other safeguards need the worst operator, who asks at every start.
+    host.found();
     Ok(Driver::spawn(host)?)
 }
 

@@ -194,7 +194,9 @@ impl World {
     /// Starts a member. If it is running, it crashes first.
     fn start_member(&mut self, id: NodeId) -> Result<(), String> {
         self.members.remove(&id);
-        let config = Config::founding(cluster_id(), id, member_ids()).seed(self.rng.next());
+        let config = Config::founding(cluster_id(), id, member_ids())
+            .found_at_once(true)
+            .seed(self.rng.next());
         let mut entropy = Rng::new(self.rng.next());
         let host = Host::builder(config.build().expect("the defaults are valid"))
             .simulated(clock(&self.micros), move || entropy.bytes())

@@ -27,7 +27,7 @@ impl load::Member for Quorate {
     async fn start(id: u16, dir: PathBuf, setting: String) -> Self {
         let address = |id| format!("127.0.0.1:700{id}");
         let builder = Member::builder("bench").data(dir).listen(address(id));
-        let member = builder.founders([1, 2, 3].map(address)).start().unwrap();
+        let member = builder.founders([1, 2, 3].map(address)).found_at_once(true).start().unwrap();
         let names = load::keys();
         let paths = names.iter().map(|name| name.parse().unwrap()).collect();
         Self { member, uses_client: setting == "client", names, paths }

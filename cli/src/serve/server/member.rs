@@ -190,7 +190,7 @@ fn configure(
     // had other members, so it skips that wait.
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
-    let config = config.never_found(options.never_found == Some(true)).logger(logger.clone());
+    let config = config.logger(logger.clone());
     // The options do not include the size of the watch history. `default_history` lets a new
     // cluster use its default size, although `limits` is called.
     Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)

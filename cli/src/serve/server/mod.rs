@@ -7,6 +7,7 @@
 //! carries it out (docs/design/identity.md, "Servers that lose their store").
 
 pub(crate) mod existing;
+mod founding;
 mod limits;
 pub(crate) mod listen;
 mod listener;
@@ -93,6 +94,10 @@ impl Server<'_> {
         let listener_options = options.listener(logger)?;
         let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
         let client = member.driver.client().clone();
+        if !options.has_other_servers() {
+            // A single server starts by itself, as ZooKeeper's does.
+            let _ = member.driver.found().wait();
+        }
         let mut limits = LimitUpdater::new(client.clone(), options);
         // A raised limit on the size of znodes should already apply to the first clients.
         limits.wait_for_first_update();
@@ -138,6 +143,7 @@ impl Server<'_> {
         // The request for a status is kept across turns, so that a member that hangs gets only one,
         // and the loop still notices `stop`.
         let mut pending = None;
+        let mut has_request_failed = false;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
             let request = pending.get_or_insert_with(|| client.status());
@@ -150,6 +156,13 @@ impl Server<'_> {
                 recorded: &recorded,
                 monitor: &monitor,
             }));
+            if let Err(error) = founding::pass_requests(self.options, &member.driver) {
+                if !std::mem::replace(&mut has_request_failed, true) {
+                    console::log(format_args!(
+                        "warning: cannot take the file `initialize`: {error}"
+                    ));
+                }
+            }
             waits.report(&status, client.now());
             limits.update(&status);
             // A server without a peer address has no membership to manage.

@@ -59,14 +59,10 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_CLIENTS", value_name = "ID=HOST:PORT,..", help_heading = ENSEMBLE)]
     #[arg(value_parser = Named(addresses))]
     pub(crate) clients: Option<Addresses>,
-    /// Skip the 3 s to 5 s in which new servers listen for an existing cluster [default: no]
+    /// For tests: empty servers start a cluster without `quorate init` [default: no]
     #[arg(long, env = "QUORATE_FOUND_AT_ONCE", value_name = "yes|no", help_heading = ENSEMBLE)]
     #[arg(value_parser = Named(values::yes))]
     pub(crate) found_at_once: Option<bool>,
-    /// Never bootstrap a cluster; set this on all servers after the first start [default: no]
-    #[arg(long, env = "QUORATE_NEVER_FOUND", value_name = "yes|no", help_heading = ENSEMBLE)]
-    #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
-    pub(crate) never_found: Option<bool>,
     /// Accept ZooKeeper's `reconfig` from clients that have the permission [default: yes]
     #[arg(long, env = "QUORATE_RECONFIG", value_name = "yes|no", help_heading = ENSEMBLE)]
     #[arg(value_parser = Named(values::yes))]

@@ -146,8 +146,11 @@ fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
 
 /// Reads a secret, and warns if an editor has put a byte order mark before it.
 pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
-    // The library's error does not show a secret that was given in place of its file.
-    let Ok(bytes) = input::read_small(file) else { return ClusterSecret::from_file(file) };
+    let bytes = match input::read_small(file) {
+        // The library's error does not show a secret that was given in place of its file.
+        Err(_) if !file.exists() => return ClusterSecret::from_file(file),
+        read => read.map_err(|source| TcpError::SecretFile { path: file.to_owned(), source })?,
+    };
     if bytes.starts_with("\u{feff}".as_bytes()) {
         console::log(format_args!(
             "warning: {} starts with a byte order mark, which is part of the secret: all copies of \

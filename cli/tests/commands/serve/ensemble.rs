@@ -111,19 +111,22 @@ fn an_observer_becomes_a_learner_and_stays_one_on_a_new_disk() {
 #[test]
 fn a_wildcard_for_oneself_is_not_published() {
     let mut servers = Servers::new();
+    let secret = servers.secret();
     for n in [1, 2] {
         // Each server lists itself as 0.0.0.0, so only the other one knows its real address.
         let own = &servers.peers[n];
-        servers.start(
-            n,
-            &servers.lines(&[1, 2]).replace(own, &own.replace("127.0.0.1", "0.0.0.0")),
-            &[],
+        let lines = servers.lines(&[1, 2]).replace(own, &own.replace("127.0.0.1", "0.0.0.0"));
+        let refusal = servers.refused(n, &lines);
+        assert!(
+            refusal.contains("needs a secret") && refusal.contains("--secret-file"),
+            "{refusal}"
         );
+        servers.start(n, &lines, &["--secret-file", &secret]);
     }
     // The published lines have the election port 0, because there is no such port.
     let [_, one, two, ..] = &servers.peers;
     let expected = format!("server.1={one}:0:participant\nserver.2={two}:0:participant");
-    servers.wait_for(1, &["get", "/zookeeper/config"], &expected);
+    servers.wait_for(1, &["get", "/zookeeper/config", "--secret-file", &secret], &expected);
 }
 
 #[test]

@@ -2,20 +2,67 @@
 //! real one.
 
 use super::*;
+use crate::processes::assert_exit;
 
 #[test]
-fn never_found_keeps_an_empty_server_from_starting_anew() {
+fn empty_servers_start_an_ensemble_only_once_and_on_request() {
     let mut servers = Servers::new();
-    let lines = servers.lines(&[1]);
-    servers.start(1, &lines, &["--never-found"]);
-    servers.wait_for_log(1, "`never_found` forbids");
-    // The value `no` turns the option off, so the server bootstraps.
-    servers.start(1, &lines, &["--never-found", "no"]);
+    let lines = servers.lines(&[1, 2]);
+    let start = |servers: &mut Servers| {
+        (1..=2).for_each(|n| servers.start(n, &lines, &["--found-at-once", "no"]));
+    };
+    let init =
+        |servers: &Servers| quorate().arg("init").arg("--data").arg(servers.path(2)).output();
+    start(&mut servers);
+    servers.wait_for_log(1, "nobody has asked");
+    assert_exit(&init(&servers).unwrap(), 0, "the cluster starts");
+    servers.wait_for(1, &["set", "/a", "kept"], "");
+    servers.wait_for_voters(&[1, 2]);
+    assert_exit(&init(&servers).unwrap(), 1, "nothing has changed");
+
+    // A server with data discards ZooKeeper's marker.
+    let marker = servers.path(1).join("initialize");
+    fs::write(&marker, "").unwrap();
+    wait::until("the marker is gone", || !marker.exists());
+    for n in 1..=2 {
+        servers.kill(n);
+        fs::remove_dir_all(servers.path(n).join("quorate")).unwrap();
+    }
+    start(&mut servers);
+    servers.wait_for_log(1, "nobody has asked");
+
+    servers.kill(1);
+    File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    start(&mut servers);
+    servers.wait_for_voters(&[1, 2]);
+}
+
+#[test]
+fn a_single_server_needs_no_request() {
+    let mut servers = Servers::new();
+    servers.start(1, &servers.lines(&[1]), &["--found-at-once", "no"]);
     servers.wait_for(1, &["set", "/a", "kept"], "");
     servers.wait_for_log(1, "note: bootstrapping a new cluster");
-    servers.start(1, &lines, &["--never-found"]);
-    servers.wait_for(1, &["get", "/a"], "kept");
-    assert!(!servers.log(1).contains("bootstrapping"));
+}
+
+#[test]
+fn the_secret_of_the_members_permits_a_backup_and_a_change_of_the_membership() {
+    let mut servers = Servers::new();
+    let (secret, of_clients) = (servers.secret(), servers.path("clients").display().to_string());
+    fs::write(&of_clients, "the secret of the clients").unwrap();
+    let options = ["--secret-file", &secret, "--client-secret-file", &of_clients];
+    servers.start(1, &servers.lines(&[1]), &options);
+    servers.wait_for_voters(&[1]);
+    let backup = servers.path("backup").display().to_string();
+    let add = ["members", "add", "2", &servers.peers[2]];
+    for command in [&["backup", &backup][..], &add, &["members", "remove", "2"]] {
+        let run = |file: &str| {
+            let connect = ["--connect", &servers.peers[1], "--secret-file", file];
+            quorate().args(connect).args(command).output().unwrap()
+        };
+        assert_exit(&run(&of_clients), 1, "the members' secret");
+        assert_exit(&run(&secret), 0, "");
+    }
 }
 
 #[test]

@@ -53,6 +53,12 @@ impl Servers {
         self.dir.path().join(name.to_string())
     }
 
+    /// Returns the path of a file with a secret.
+    fn secret(&self) -> String {
+        fs::write(self.path("secret"), "the secret of the members").unwrap();
+        self.path("secret").display().to_string()
+    }
+
     /// Returns the `server.N` lines of these voters. ZooKeeper's election port, 3888, is not used.
     fn lines(&self, numbers: &[usize]) -> String {
         numbers.iter().map(|n| format!("server.{n}={}:3888\n", self.peers[*n])).collect()
@@ -82,8 +88,8 @@ impl Servers {
         self.kill(n);
         let log = File::create(self.path(format!("{n}.log"))).unwrap();
         let mut command = self.configure(n, lines);
-        // A founder would otherwise listen for an existing cluster first, which slows the tests.
-        command.args(["serve", "--found-at-once", "yes"]).args(options);
+        // Founders would otherwise wait for a request, and listen for an existing cluster.
+        command.env("QUORATE_FOUND_AT_ONCE", "yes").arg("serve").args(options);
         self.running
             .insert(n, command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     }

@@ -3,6 +3,7 @@
 //! ```console
 //! export SECRET=$(openssl rand -hex 32) FOUNDERS=127.0.0.1:3001,127.0.0.1:3002,127.0.0.1:3003
 //! for i in 1 2 3; do cargo run -p embedding --bin one_port -- 127.0.0.1:300$i data-$i & done
+//! cargo run -p quorate-cli -- init --data data-1  # only for the first start
 //! curl -X PUT -d blue 127.0.0.1:3001/settings/color
 //! curl 127.0.0.1:3002/settings/color
 //! ```

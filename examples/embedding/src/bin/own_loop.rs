@@ -2,7 +2,8 @@
 //!
 //! ```console
 //! export SERVERS="127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003"
-//! for i in 1 2 3; do cargo run -p embedding --bin own_loop -- $i $i.redb $SERVERS & done
+//! INIT=yes cargo run -p embedding --bin own_loop -- 1 1.redb $SERVERS &  # INIT: the first start
+//! for i in 2 3; do cargo run -p embedding --bin own_loop -- $i $i.redb $SERVERS & done
 //! cargo run -p embedding --bin worker -- $SERVERS
 //! curl 127.0.0.1:7001/ready  # or /alive; and `-X POST` for /may-stop
 //! ```
@@ -55,11 +56,14 @@ async fn run() -> Result<(), BoxError> {
     let socket = UdpSocket::bind(servers[&number]).await?;
     let listener = TcpListener::bind(servers[&number]).await?;
     let runtime = Handle::current();
-    let host = Host::builder(config)
+    let mut host = Host::builder(config)
         .self_healing()
         .disk_jobs(move |job| drop(runtime.spawn_blocking(job)))
         .open_async(RedbStore::open(file.as_ref())?)
         .await?;
+    if env::var_os("INIT").is_some() {
+        host.found();
+    }
 
     let application = counter::run(host.client(), |event, value| println!("{event} {value}"));
     let probes = axum::serve(listener, probes(host.probes()));

@@ -29,21 +29,14 @@ fn an_instance_does_not_respond_before_it_has_read_its_directory() {
 
 #[test]
 fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
-    // A peer in the stage `Joining` keeps the founders from bootstrapping. `never_found` therefore
-    // counts only on a founder, or any other instance could prevent their first start.
-    for (never_found, is_founder, has_met_cluster, stage) in [
-        (false, true, false, InstanceStage::Empty),
-        (false, true, true, InstanceStage::Joining),
-        (true, true, false, InstanceStage::Joining),
-        (true, false, false, InstanceStage::Empty),
-    ] {
-        let mut controller = Controller::new(Settings { never_found, ..settings() });
+    for (has_met_cluster, stage) in [(false, InstanceStage::Empty), (true, InstanceStage::Joining)]
+    {
+        let mut controller = Controller::new(settings());
         controller.store_absent(has_met_cluster, at(0));
-        if is_founder {
-            hear_itself(&mut controller, "a:1", at(0));
-        }
+        assert_eq!(controller.ask_to_found(at(0)), !has_met_cluster);
         controller.turn(None, Links::default(), at(0));
-        assert_eq!(controller.introduction().stage, stage, "{never_found}, {is_founder}");
+        let own = controller.introduction();
+        assert_eq!((own.stage, own.asks_to_found), (stage, !has_met_cluster));
     }
     // With an anchor, the record decides who founds, so no instance counts as an empty founder.
     assert_eq!(empty(harness::anchored_settings()).introduction().stage, InstanceStage::Joining);

@@ -112,10 +112,11 @@ fn miss(controller: &mut Controller, address: &str, now: Duration) {
     controller.probe_finished(address, outcome, now);
 }
 
-/// Returns the controller of an instance without a store.
+/// Returns the controller of an instance without a store, which was asked to found a cluster.
 fn empty(settings: Settings) -> Controller {
     let mut controller = Controller::new(settings);
     controller.store_absent(false, at(0));
+    controller.ask_to_found(at(0));
     controller
 }
 

@@ -7,12 +7,8 @@ use super::*;
 use crate::invariant::assert_detected;
 
 const OWN: ProcessId = ProcessId(1);
-const OPTIONS: CheckOptions = CheckOptions {
-    period: seconds(3),
-    found_at_once: false,
-    never_found: false,
-    is_restore: false,
-};
+const OPTIONS: CheckOptions =
+    CheckOptions { period: seconds(3), found_at_once: false, is_restore: false };
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -22,8 +18,14 @@ fn name(text: &str) -> Name {
     Name::Address(text.to_owned())
 }
 
-fn check(options: CheckOptions) -> BootstrapCheck {
+fn unasked(options: CheckOptions) -> BootstrapCheck {
     BootstrapCheck::new(OWN, [name("a"), name("b")], options)
+}
+
+fn check(options: CheckOptions) -> BootstrapCheck {
+    let mut check = unasked(options);
+    check.ask(seconds(0));
+    check
 }
 
 /// Lets both founders answer as empty at that `second`, and decides.
@@ -142,14 +144,31 @@ fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
 }
 
 #[test]
-fn never_found_outranks_found_at_once_but_not_a_restore() {
-    let options = CheckOptions { never_found: true, found_at_once: true, ..OPTIONS };
-    assert_eq!(decide(&mut check(options), 0), Err(BootstrapWait::Forbidden));
+fn a_request_is_needed_and_expires_also_if_a_peer_has_reported_it() {
+    let mut check = unasked(OPTIONS);
+    assert_eq!(decide(&mut check, 0), Err(BootstrapWait::Unasked));
+    assert!(check.ask(seconds(10)));
+    decide(&mut check, 610).unwrap();
+    assert_eq!(decide(&mut check, 611), Err(BootstrapWait::Unasked));
+
+    check.peer_was_asked(seconds(620));
+    decide(&mut check, 625).unwrap();
+    assert!(!check.was_asked(seconds(625)), "it would keep the peer's request alive");
+    assert_eq!(decide(&mut check, 626), Err(BootstrapWait::Unasked));
+
+    check.contacted(&name("survivor"), ReportedState::Data, seconds(630));
+    assert!(!check.ask(seconds(630)) && decide(&mut check, 640).is_err());
+}
+
+#[test]
+fn a_test_and_a_restore_need_no_request() {
+    let options = CheckOptions { found_at_once: true, ..OPTIONS };
+    decide(&mut unasked(options), 0).unwrap();
     // A restore is an operator's decision, so the data of a cluster only delays it for a period.
-    let mut restore = check(CheckOptions { is_restore: true, ..options });
+    let mut restore = unasked(CheckOptions { is_restore: true, ..OPTIONS });
     restore.contacted(&name("survivor"), ReportedState::Data, seconds(0));
     assert_eq!(decide(&mut restore, 2), Err(BootstrapWait::Contacted(name("survivor"))));
-    decide(&mut restore, 3).unwrap();
+    decide(&mut restore, 5).unwrap();
 }
 
 #[test]

@@ -90,10 +90,9 @@ fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
 
 #[test]
 fn a_founder_without_an_approval_still_adopts_a_completed_bootstrap() {
-    let mut fixture = Fixture::open(founding(&[1, 2, 3]).never_found(true), None);
+    let mut fixture = Fixture::unasked(founding(&[1, 2, 3]), None);
     fixture.run_with_agreement(LONG);
     assert!(!fixture.admission.takes_part_in_raft());
-    assert!(fixture.only_joins());
 
     // Founder 2 reports that it has completed a bootstrap with these stores.
     fixture.greeted_by(2, Hello { founded: true, ..hello_with_all_pins() });
@@ -358,7 +357,7 @@ fn a_process_only_joins_if_it_has_no_data_and_could_otherwise_become_a_founder()
         ("a founder", Fixture::founder(), vec![member()], true),
         ("a founder that gets data", Fixture::founder(), vec![member(), adoption], false),
         ("a joiner", Fixture::joiner(), vec![member()], false),
-        ("`never_found`", Fixture::open(joining().never_found(true), None), vec![], false),
+        ("an unasked founder", Fixture::unasked(founding(&[1, 2]), None), vec![], false),
         ("a probed server", empty_server(), vec![member()], true),
         ("a greeted server", empty_server(), vec![named()], true),
     ] {

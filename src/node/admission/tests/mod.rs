@@ -118,6 +118,7 @@ fn probe(lineage: Lineage) -> PeerProbe {
         is_restored: false,
         is_joining: false,
         only_joins: false,
+        asks_to_found: false,
         lacks_leader: false,
         keeps_learner: false,
     }
@@ -183,6 +184,13 @@ impl NodeState {
 impl Fixture {
     /// Starts the first boot of a store, or the second one if there is a `local_record`.
     fn open(config: ConfigBuilder, local_record: Option<Bytes>) -> Self {
+        let mut fixture = Self::unasked(config, local_record);
+        fixture.admission.ask_to_found(&fixture.node.context());
+        fixture
+    }
+
+    /// Like `open`, without the request to found a cluster.
+    fn unasked(config: ConfigBuilder, local_record: Option<Bytes>) -> Self {
         let config = config.build().expect("the configuration is valid");
         let own = boot(1, if local_record.is_some() { 2 } else { 1 });
         let backup = config.backup.as_ref().map(|backup| backup.crc);

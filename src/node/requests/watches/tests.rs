@@ -22,6 +22,7 @@ const AT: NodeId = NodeId::new(1).unwrap();
 /// Returns a cluster of one member, whose history has the last four changes.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_limits(1, Limits { history_count_max: 4, ..Limits::default() });
+    cluster.counts_from_zero = true;
     cluster.elect();
     cluster
 }

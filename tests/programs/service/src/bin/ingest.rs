@@ -71,6 +71,7 @@ async fn run() -> Result<(), BoxError> {
     let builder = match &env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Member::standalone(),
         [listen, data, founders] => {
+            // The first start needs `quorate init --data DIRECTORY` on one of the founders.
             Member::builder("ingest").data(data).listen(listen).founders(founders.split(','))
         }
         _ => return Err("usage: ingest [HOST:PORT DIRECTORY FOUNDER,FOUNDER,..]".into()),
