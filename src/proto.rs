@@ -118,6 +118,13 @@ pub struct TxnRecord {
     /// Since release 0.6: each create also creates its missing parents, as containers.
     #[prost(bool, tag = "10")]
     pub creates_parents: bool,
+    /// Since release 0.10, only in the log: setting a value or an ACL fails unless the znode is
+    /// ephemeral.
+    #[prost(bool, tag = "11")]
+    pub sets_only_ephemerals: bool,
+    /// Since release 0.10, only in a remote client's request: it is not that of a recipe.
+    #[prost(bool, tag = "12")]
+    pub is_of_application: bool,
     #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub op: ::core::option::Option<txn_record::Op>,
 }

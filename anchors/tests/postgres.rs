@@ -317,7 +317,7 @@ async fn a_member_finds_its_cluster_through_the_row_and_takes_it_over() {
         Member::builder("orders")
             .data(data.path().join(directory))
             .listen(testkit::ports::socket_address())
-            .anchor(schema.anchor(), tokio::spawn)
+            .anchor(schema.anchor(), tokio::spawn, &["/"])
             .start()
             .unwrap()
     };

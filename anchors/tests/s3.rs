@@ -107,7 +107,7 @@ async fn a_member_behind_a_proxy_that_drops_conditions_says_why_it_does_not_star
     let member = Member::builder("orders")
         .data(directory.path())
         .listen("127.0.0.1:0")
-        .anchor(BucketObject::new(bucket(careless), "careless").unwrap(), tokio::spawn)
+        .anchor(BucketObject::new(bucket(careless), "careless").unwrap(), tokio::spawn, &[])
         .start()
         .unwrap();
     let reason = async {

@@ -70,7 +70,7 @@ impl Failure {
         Self { code: UNREACHABLE, why: why.to_string() }
     }
 
-    /// Converts the error of a request that only an administrator may make. `what` names the request.
+    /// Converts the error of a request that only an administrator may make. `what` names it.
     pub(crate) fn of_superuser(what: &str, error: Error) -> Self {
         match error.op() {
             Some(OpError::NoAuth { .. }) => Self::failed(format!(

@@ -31,6 +31,9 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
     };
+    if txn.sets_only_ephemerals() {
+        return None;
+    }
     let fence = match txn.guards() {
         [] => None,
         [Guard { path, check: Check::Czxid(czxid) }] => Some((path.as_str(), czxid.as_u64())),

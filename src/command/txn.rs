@@ -46,9 +46,14 @@ pub(crate) fn txn_to_proto(txn: &Txn) -> proto::TxnRecord {
             otherwise: otherwise.as_deref().map(steps_to_bytes),
         }),
     };
-    let zookeeper = txn.is_for_zookeeper();
-    let creates_parents = txn.creates_parents();
-    proto::TxnRecord { guards: guards.freeze(), op: Some(op), zookeeper, creates_parents }
+    proto::TxnRecord {
+        guards: guards.freeze(),
+        op: Some(op),
+        zookeeper: txn.is_for_zookeeper(),
+        creates_parents: txn.creates_parents(),
+        sets_only_ephemerals: txn.sets_only_ephemerals(),
+        is_of_application: false,
+    }
 }
 
 pub(crate) fn txn_from_proto(proto: Option<proto::TxnRecord>) -> Result<Txn, CommandError> {
@@ -81,7 +86,9 @@ pub(crate) fn txn_from_proto(proto: Option<proto::TxnRecord>) -> Result<Txn, Com
             TxnBody::Many { then, otherwise: otherwise.transpose()? }
         }
     };
-    let mut txn = Txn::with_body(body).with_parents(proto.creates_parents);
+    let mut txn = Txn::with_body(body)
+        .with_parents(proto.creates_parents)
+        .setting_only_ephemerals(proto.sets_only_ephemerals);
     if proto.zookeeper {
         txn = txn.for_zookeeper();
     }

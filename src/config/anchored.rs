@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{RecoveryWait, StoredPosition};
 use crate::{
     id::{Lineage, Zxid},
+    path::Path,
     time::Downtime,
 };
 
@@ -29,6 +30,12 @@ pub(crate) struct AnchoredStart {
 
 #[cfg(feature = "tcp")]
 impl super::ConfigBuilder {
+    /// Refuses the application's data outside `subtrees`.
+    pub(crate) fn rebuildable(mut self, subtrees: Arc<[Path]>) -> Self {
+        self.config.rebuildable = Some(subtrees);
+        self
+    }
+
     /// Makes a sole founder start the cluster that an anchor names.
     pub(crate) fn anchored(mut self, start: AnchoredStart) -> Self {
         self.config.anchored = Some(start);

@@ -23,6 +23,7 @@ use thiserror::Error;
 use crate::{
     collections::CollectOrdered,
     id::{ClusterId, NodeId},
+    path::Path,
     release::Release,
     time::as_micros,
 };
@@ -97,6 +98,8 @@ pub struct Config {
     /// Whether the node's owner chooses the voters. The node then refuses the promotions and
     /// demotions that others request, because the owner would undo them.
     pub(crate) owner_chooses_voters: bool,
+    /// The only subtrees in which the application may store data, or `None` for no such limit.
+    pub(crate) rebuildable: Option<Arc<[Path]>>,
     /// Whether this is a self-healing server: one with a fixed number, whose supervisor changes the
     /// membership to replace a lost store.
     pub(crate) heals: bool,
@@ -335,6 +338,7 @@ impl ConfigBuilder {
                 found_at_once: false,
                 owner_approves: None,
                 owner_chooses_voters: false,
+                rebuildable: None,
                 heals: false,
                 addresses_by_number: false,
                 upgrade_delay: Duration::from_secs(3600),

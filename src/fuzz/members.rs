@@ -151,6 +151,7 @@ impl Member {
             Ok(node) => node,
             Err(error) => panic!("a sound disk of {member}: {error}"),
         };
+        node.found();
         let messages = drained(&mut node, &mut disk);
         (Self { node, disk }, messages)
     }

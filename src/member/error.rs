@@ -9,6 +9,7 @@ use crate::{
     config::{ConfigError, RecoveryWait},
     driver::HostError,
     node::Ended,
+    path::PathError,
     tcp::TcpError,
     wal::WalError,
 };
@@ -188,6 +189,10 @@ pub enum MemberError {
     /// `recover_after` was set without an anchor. Set an anchor, or remove the option.
     #[error("`recover_after` needs an anchor: set `anchor`, or remove the option")]
     RecoveryWithoutAnchor,
+    /// A subtree that the application has listed as rebuildable is no valid path. Correct it as the
+    /// message says.
+    #[error("invalid rebuildable subtree: {0}")]
+    Subtree(PathError),
     /// `never_found` was set without an anchor. Remove the option.
     #[error(
         "`never_found` needs an anchor: remove the option, because founders start a cluster only \

@@ -60,10 +60,13 @@ impl Fingerprint {
     /// Returns the same value before and after `txn` has been encoded for the log.
     pub(super) fn of(txn: &Txn) -> Self {
         let hash = of_simple_write(txn).unwrap_or_else(|| {
-            // `creates_parents` is left out. Until the cluster is upgraded to release 0.6, a member
-            // removes that option at submission. A retry after an upgrade may thus have it although
-            // its original did not.
-            let proto = TxnRecord { creates_parents: false, ..txn_to_proto(txn) };
+            // Two options are left out, because members add or remove them at submission, by the
+            // rules in force. A retry after an upgrade may thus differ from its original.
+            let proto = TxnRecord {
+                creates_parents: false,
+                sets_only_ephemerals: false,
+                ..txn_to_proto(txn)
+            };
             let mut hash = Hash::new(Kind::EncodedTxn);
             hash.bytes(&proto.encode_to_vec());
             hash.end()

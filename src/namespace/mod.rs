@@ -422,6 +422,11 @@ impl Namespace {
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
+    /// Returns whether the znode at `path` is ephemeral, or `None` if there is none.
+    pub(crate) fn is_ephemeral(&self, path: &str) -> Option<bool> {
+        self.state.tree.get(path).map(|znode| znode.owner.is_some())
+    }
+
     /// Returns whether the parent of the sessions' reports exists, and has a restrictive ACL.
     pub(crate) fn protects_session_reports(&self) -> bool {
         let parent = self.state.tree.get(crate::op::reserved::SESSIONS);

@@ -348,6 +348,7 @@ fn error_bytes(error: &OpError) -> u64 {
         | OpError::BadVersion { path, .. }
         | OpError::NotEmpty { path, .. }
         | OpError::NoChildrenForEphemerals { path }
+        | OpError::NotRebuildable { path }
         | OpError::NoAuth { path, .. }
         | OpError::InvalidAcl { path }
         | OpError::Quota { path, .. }

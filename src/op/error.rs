@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::{
     id::{LeaseId, SessionId, Zxid},
-    op::Rights,
+    op::{NOT_REBUILDABLE, Rights},
     path::Path,
 };
 
@@ -53,6 +53,14 @@ pub enum OpError {
     #[error("cannot create a child of ephemeral znode {path}")]
     NoChildrenForEphemerals {
         /// The path of the ephemeral parent.
+        path: Path,
+    },
+    /// A cluster with an anchor could lose this value or ACL. List the subtree as rebuildable, or
+    /// use founders with disks. A member that already has the znode refuses the request instead,
+    /// with [`SubmitError::NotRebuildable`](crate::error::SubmitError::NotRebuildable).
+    #[error("cannot store a value or an ACL at {path}: {NOT_REBUILDABLE}")]
+    NotRebuildable {
+        /// The path of the znode, which is not ephemeral.
         path: Path,
     },
     /// The root cannot be created or deleted. Use another path.

@@ -8,6 +8,7 @@ mod error;
 mod event;
 mod event_list;
 mod list;
+mod persistence;
 mod range;
 pub(crate) mod reserved;
 mod txn;
@@ -21,6 +22,7 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
+pub(crate) use self::persistence::{NOT_REBUILDABLE, Persistence};
 pub use self::{
     access::{
         AccessError, Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Subject,

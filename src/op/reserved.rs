@@ -26,8 +26,10 @@ pub(crate) const SESSIONS: &str = "/quorate/sessions";
 /// tree keeps an index of such znodes, so that members find the schedules without a walk.
 pub(crate) const SCHEDULE_MARKER: &str = "quorate:schedule";
 
+/// Lists the servers and their addresses, in a cluster that serves ZooKeeper clients.
+pub(crate) const SERVER_LIST: &str = "/zookeeper/config";
 /// The znodes that ZooKeeper clients rely on. They can be changed, but not deleted.
-pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", SERVER_LIST, "/zookeeper/quota"];
 
 /// Returns whether `path` is at or below a reserved znode.
 pub(crate) fn contains(path: &str) -> bool {

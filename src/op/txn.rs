@@ -179,6 +179,11 @@ pub struct Txn {
     internal: bool,
     /// See [`with_parents`](Self::with_parents).
     creates_parents: bool,
+    /// See [`for_recipe`](Self::for_recipe). It is not part of the log.
+    is_for_recipe: bool,
+    /// Whether setting a value or an ACL fails unless the znode is ephemeral. The member that
+    /// submits the transaction decides that.
+    sets_only_ephemerals: bool,
 }
 
 /// The operations of a transaction.
@@ -305,7 +310,15 @@ impl Txn {
 
     /// Creates a transaction without guards.
     pub(crate) fn with_body(body: TxnBody) -> Self {
-        Self { guards: Vec::new(), body, zookeeper: false, internal: false, creates_parents: false }
+        Self {
+            guards: Vec::new(),
+            body,
+            zookeeper: false,
+            internal: false,
+            creates_parents: false,
+            is_for_recipe: false,
+            sets_only_ephemerals: false,
+        }
     }
 
     /// Marks the transaction as sent by a ZooKeeper client.
@@ -319,6 +332,32 @@ impl Txn {
     /// caller must still handle a missing parent (docs/design/tree.md, "The parents of a lock").
     pub(crate) fn with_parents(self, creates_parents: bool) -> Self {
         Self { creates_parents, ..self }
+    }
+
+    /// Marks a transaction that stores only what its author restores by itself in a new cluster, so
+    /// that a cluster with an anchor accepts it at any path.
+    pub(crate) fn for_recipe(self) -> Self {
+        Self { is_for_recipe: true, ..self }
+    }
+
+    /// Returns whether the data is the application's, which neither a recipe nor a member restores.
+    pub(crate) fn is_of_application(&self) -> bool {
+        !self.is_for_recipe && !self.internal
+    }
+
+    pub(crate) fn setting_only_ephemerals(self, sets_only_ephemerals: bool) -> Self {
+        Self { sets_only_ephemerals, ..self }
+    }
+
+    pub(crate) fn sets_only_ephemerals(&self) -> bool {
+        self.sets_only_ephemerals
+    }
+
+    /// Returns whether the transaction sets the data at `target`, and reads or does nothing else.
+    #[cfg(feature = "driver")]
+    pub(crate) fn only_sets(&self, target: &str) -> bool {
+        let TxnBody::One(Step { op: Op::Set { path, .. }, .. }) = &self.body else { return false };
+        self.guards.is_empty() && path.as_str() == target
     }
 
     /// Marks the transaction as a member's own, which may change reserved znodes.

@@ -114,10 +114,13 @@ impl Path {
 
     /// Returns `true` if `other` is this path or one of its descendants.
     pub fn contains(&self, other: &Self) -> bool {
-        if self.is_root() || self == other {
-            return true;
-        }
-        other.0.strip_prefix(&*self.0).is_some_and(|rest| rest.starts_with('/'))
+        self.contains_str(other.as_str())
+    }
+
+    /// Like [`contains`](Self::contains), for the text of a path.
+    pub(crate) fn contains_str(&self, other: &str) -> bool {
+        let rest = other.strip_prefix(self.as_str());
+        self.is_root() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
     /// Returns the text, for a map that shares it instead of copying it.

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     config::ConfigError,
     id::{LeaseId, NodeId, SessionId, Zxid},
-    op::{LimitName, OpError, Rights},
+    op::{LimitName, NOT_REBUILDABLE, OpError, Rights},
     path::{Path, PathError},
     recipes::Failure,
     release::Release,
@@ -61,6 +61,13 @@ pub enum SubmitError {
     #[error("cannot change {path}: it is reserved for the cluster's members; use another path")]
     Reserved {
         /// The path in the request.
+        path: String,
+    },
+    /// The request stores a value, an ACL or a quota that a cluster with an anchor could lose. List
+    /// the subtree as one that the application can rebuild, or use founders with disks.
+    #[error("cannot store a value, an ACL or a quota at {path}: {NOT_REBUILDABLE}")]
+    NotRebuildable {
+        /// The path in the request, or the parent of a sequential znode.
         path: String,
     },
     /// The node is overloaded. Retry later.
@@ -248,6 +255,7 @@ impl SubmitError {
             | Self::Limit { .. }
             | Self::Path(_)
             | Self::Reserved { .. }
+            | Self::NotRebuildable { .. }
             | Self::Compacted { .. }
             | Self::Limits(_)
             | Self::NeedsRelease { .. }

@@ -38,7 +38,8 @@ pub(crate) fn read_handshake(data: &[u8]) {
     let mut records = Vec::new();
     let taken = initiator.write(&mut records, &[IoSlice::new(data)]).expect("a vector takes all");
     records.extend_from_slice(rest);
-    let (mut records, mut content) = (&records[..], Vec::new());
+    let mut records = &records[..];
+    let mut content = Vec::new();
     let mut buffer = vec![0; 1 + usize::from(hello[0])];
     while let Ok(count @ 1..) = responder.read(&mut records, &mut buffer) {
         content.extend_from_slice(&buffer[..count]);

@@ -71,7 +71,10 @@ impl Offered {
     /// `welcome`.
     pub(super) fn finish(mut self, welcome: &[u8], answer: &[u8]) -> Option<Sealed> {
         let mut confirmed = [0; WELCOME_BYTES];
-        self.0.read_message(answer, &mut confirmed).ok().filter(|_| confirmed == welcome)?;
+        self.0.read_message(answer, &mut confirmed).ok()?;
+        if confirmed != welcome {
+            return None;
+        }
         self.0.into_transport_mode().ok().map(Sealed::new)
     }
 }

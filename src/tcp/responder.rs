@@ -177,7 +177,7 @@ impl Responder {
 /// verified only the issuer, which may have signed the certificates of clients too.
 fn has_member_certificate(stream: &Stream, options: &TcpOptions) -> Option<bool> {
     #[cfg(feature = "tls-no-provider")]
-    if let Some(certificates) = options.certificates.as_ref().filter(|_| stream.is_tls()) {
+    if let (Some(certificates), true) = (&options.certificates, stream.is_tls()) {
         return Some(stream.certificate().is_some_and(|shown| certificates.is_member(shown)));
     }
     let _ = (stream, options);

@@ -175,8 +175,10 @@ pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::Request(RequestError::Op(error)) => code_of_op(error),
         Error::Submit(SubmitError::Limit { limit, .. }) => Some(code_of_limit(*limit)),
-        // The request would change a znode that the cluster reserves for itself.
-        Error::Submit(SubmitError::Reserved { .. }) => Some(ErrorCode::NoAuth),
+        // ZooKeeper has no codes for these, and its clients do not retry after this one.
+        Error::Submit(SubmitError::Reserved { .. } | SubmitError::NotRebuildable { .. }) => {
+            Some(ErrorCode::NoAuth)
+        }
         Error::Submit(SubmitError::Path(_)) => Some(ErrorCode::BadArguments),
         Error::Submit(SubmitError::Overloaded { .. } | SubmitError::RateLimited { .. }) => {
             Some(ErrorCode::ThrottledOp)
@@ -197,7 +199,7 @@ pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
         // The root can be neither created nor deleted. A deletion of it is refused before it is
         // submitted, so this was a create.
         OpError::Root => ErrorCode::NodeExists,
-        OpError::NoAuth { .. } => ErrorCode::NoAuth,
+        OpError::NoAuth { .. } | OpError::NotRebuildable { .. } => ErrorCode::NoAuth,
         OpError::InvalidAcl { .. } => ErrorCode::InvalidAcl,
         OpError::Quota { .. } => ErrorCode::QuotaExceeded,
         OpError::Limit { limit, .. } => code_of_limit(*limit),

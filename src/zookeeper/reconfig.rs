@@ -33,7 +33,7 @@ use crate::{
         options::ServerAddress,
         record::ReconfigRequest,
         servers::{self, Numbering, Server},
-        system_znodes::CONFIG,
+        system_znodes::{CONFIG, config_update},
     },
 };
 
@@ -590,7 +590,8 @@ impl Change {
             let address =
                 |id| addresses.get(&status.server_number(id)).or(published.get(&id)).cloned();
             let text = Bytes::from(servers::text(&status.members, address, status.zxid));
-            let set = self.client.set(&self.config, text.clone(), Some(stat.version));
+            let set =
+                self.client.txn(config_update(self.config.clone(), text.clone(), stat.version));
             match set.await.map(|written| written.outcome) {
                 Ok(Outcome::Set { stat }) => return Ok((text, stat)),
                 // Another member wrote concurrently: retry.

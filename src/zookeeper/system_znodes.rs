@@ -21,7 +21,7 @@ use crate::{
     id::{NodeId, Zxid},
     namespace::may_have_been_restored,
     node::{Consistency, MemberEntry, RequestError, Status, SubmitError},
-    op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
+    op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn, reserved},
     path::Path,
     zookeeper::{
         options::ServerAddress,
@@ -333,7 +333,7 @@ impl SystemZnodes {
         };
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
-                Step::Writing(self.client.set(&path, text, Some(stat.version)))
+                Step::Writing(self.client.txn(config_update(path, text.into(), stat.version)))
             }
             _ => {
                 self.published = Some(inputs);
@@ -373,6 +373,11 @@ fn creations() -> Vec<Op> {
     creations.into_iter().flatten().collect()
 }
 
-pub(super) const CONFIG: &str = "/zookeeper/config";
+/// Returns the transaction that replaces this version of `/zookeeper/config`, which is at `path`.
+pub(super) fn config_update(path: Path, data: Bytes, version: u64) -> Txn {
+    Txn::new(Op::Set { path, data, version: Some(version) }).for_recipe()
+}
+
+pub(super) const CONFIG: &str = reserved::SERVER_LIST;
 /// The interval between membership checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

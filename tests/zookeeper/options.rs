@@ -230,7 +230,8 @@ impl Server {
     /// Starts one of the founders in `peers`, with `peer` as its own member address.
     fn founder(id: usize, peer: &str, peers: &str, data: TempDir) -> Self {
         let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-        let (id, rest) = (id.to_string(), ["--peer", peer, "--peers", peers]);
+        let (id, rest) =
+            (id.to_string(), ["--peer", peer, "--peers", peers, "--found-at-once", "yes"]);
         Self::start_with(&[&["--id", &id, "--super-digest", digest][..], &rest].concat(), data)
     }
 

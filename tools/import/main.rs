@@ -1,7 +1,7 @@
 //! The importer of `quorate import`, for a running target. `--help` lists its options.
 //!
 //! `cargo run --release --features zookeeper --example import -- --from-data /var/lib/zookeeper \
-//!     --to new:2181 --to-auth digest:super:secret`
+//!     --to new:2181`
 
 #![expect(
     clippy::disallowed_methods,

@@ -45,10 +45,9 @@ async fn ship(partition: u32, term: Term) {
 
 /// Runs every night, on one instance.
 async fn send_invoices(due: SystemTime, term: Term) {
-    term.fail_on_error(async |term| {
+    term.fail_on_error(async |_| {
         let night = due.duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
         println!("invoicing night={night}"); // your work, with `night` as its idempotency key
-        term.put("/last-invoiced", night.to_string()).await?;
         Ok(())
     })
     .await;
@@ -89,7 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_order_waits_only_for_its_own_customer() -> anyhow::Result<()> {
-        let member = Member::standalone().start()?;
+        let member = Member::standalone().rebuildable(&[]).start()?;
         let lock = member.lock("/locks/customers/acme").acquire().await?;
         let earlier_token = lock.term().token().as_u64();
 
@@ -98,15 +97,6 @@ mod tests {
 
         lock.release().await?;
         assert!(take_order(&member, "acme").await? > earlier_token);
-        Ok(member.shutdown().await?)
-    }
-
-    #[tokio::test]
-    async fn the_nightly_job_records_its_night() -> anyhow::Result<()> {
-        let member = Member::standalone().start()?;
-        let due = SystemTime::UNIX_EPOCH + Duration::from_secs(9000);
-        member.with_lock("/test", |term| send_invoices(due, term)).await?;
-        assert_eq!(member.get("/last-invoiced").await?, Some("9000".into()));
         Ok(member.shutdown().await?)
     }
 }

@@ -14,7 +14,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let metrics = prometheus()?;
     let mut lifecycle = Lifecycle::until_sigterm()?;
-    let member = Arc::new(pod_builder("orders").await?.start()?);
+    let member = Arc::new(pod_builder("orders", &[]).await?.start()?);
 
     lifecycle.spawn(axum::serve(listen("PROBES", 8080).await?, probes(&member).merge(metrics)));
     let server = axum::serve(listen("HTTP", 8000).await?, app::routes(&member));

@@ -30,7 +30,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
     let metrics = prometheus()?;
     let mut lifecycle = Lifecycle::until_sigterm()?;
-    let member = Arc::new(configure(pod_builder("orders").await?)?.start()?);
+    let member = Arc::new(configure(pod_builder("orders", REBUILDABLE).await?)?.start()?);
 
     lifecycle.spawn(axum::serve(listen("PROBES", 8080).await?, probes(&member).merge(metrics)));
     let server = axum::serve(listen("HTTP", 8000).await?, app::routes(&member));
@@ -45,11 +45,11 @@ fn configure(mut builder: Builder) -> anyhow::Result<Builder> {
     #[cfg(feature = "postgres")]
     if let Ok(url) = env::var("DATABASE_URL") {
         let row = quorate_anchors::PostgresRow::new(url.parse()?, tokio_postgres::NoTls, "orders");
-        builder = builder.anchor(row, tokio::spawn);
+        builder = builder.anchor(row, tokio::spawn, REBUILDABLE);
     }
     #[cfg(feature = "object-store")]
     if let Ok(endpoint) = env::var("S3_ENDPOINT") {
-        builder = builder.anchor(bucket::anchor(endpoint)?, tokio::spawn);
+        builder = builder.anchor(bucket::anchor(endpoint)?, tokio::spawn, REBUILDABLE);
     }
     if let Some(patience) = seconds("LEAVE_SECONDS")? {
         builder = builder.leave_on_stop(patience);
@@ -108,5 +108,7 @@ async fn work(claim: &str, term: Term) {
     }
 }
 
+/// The tests write values anywhere, to see whether a cluster has kept its tree.
+const REBUILDABLE: &[&str] = &["/"];
 const TURN: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(200);

@@ -45,7 +45,8 @@ use crate::{link::Link, refusals::Refusals};
 /// let member = quorate::Member::builder("orders")
 ///     .data("/data")
 ///     .listen("0.0.0.0:7001")
-///     .anchor(BucketObject::new(store, "anchors/orders")?, tokio::spawn)
+///     .secret(quorate::tcp::ClusterSecret::from_file("/etc/orders.secret")?)
+///     .anchor(BucketObject::new(store, "anchors/orders")?, tokio::spawn, &[])
 ///     .start()?;
 /// # Ok(()) }
 /// ```

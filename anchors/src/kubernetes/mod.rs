@@ -31,11 +31,12 @@ use crate::{
 /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate_anchors::KubernetesLease;
 ///
-/// let lease = KubernetesLease::from_config(kube::Config::infer().await?, "orders")?;
+/// let lease = KubernetesLease::from_config(kube::Config::incluster()?, "orders")?;
 /// let member = quorate::Member::builder("orders")
 ///     .data("/data")
 ///     .listen("0.0.0.0:7001")
-///     .anchor(lease, tokio::spawn)
+///     .secret(quorate::tcp::ClusterSecret::from_file("/etc/orders.secret")?)
+///     .anchor(lease, tokio::spawn, &[])
 ///     .start()?;
 /// # Ok(()) }
 /// ```

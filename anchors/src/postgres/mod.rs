@@ -65,7 +65,8 @@ use crate::{
 /// let member = quorate::Member::builder("orders")
 ///     .data("/data")
 ///     .listen("0.0.0.0:7001")
-///     .anchor(PostgresRow::new(config, tokio_postgres::NoTls, "orders"), tokio::spawn)
+///     .secret(quorate::tcp::ClusterSecret::from_file("/etc/orders.secret")?)
+///     .anchor(PostgresRow::new(config, tokio_postgres::NoTls, "orders"), tokio::spawn, &[])
 ///     .start()?;
 /// # Ok(()) }
 /// ```

@@ -23,6 +23,12 @@ impl Environment {
         Self(pairs.iter().map(|(name, value)| (name.into(), value.into())).collect())
     }
 
+    /// Returns whether a variable that other software reads has a value.
+    #[cfg(feature = "kubernetes")]
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.get(OsStr::new(name)).is_some_and(|value| !value.is_empty())
+    }
+
     pub(super) fn optional(&self, name: &str) -> Result<Option<&str>, SetupError> {
         let Some(value) = self.0.get(OsStr::new(name)) else { return Ok(None) };
         // An empty value usually comes from a template whose input is missing. If it counted as

@@ -58,3 +58,10 @@ pub enum SetupError {
         why: String,
     },
 }
+
+#[cfg(feature = "kubernetes")]
+impl SetupError {
+    pub(super) fn kubernetes(error: &dyn std::error::Error) -> Self {
+        Self::Kubernetes { why: crate::report::with_causes(error) }
+    }
+}

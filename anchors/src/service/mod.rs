@@ -1,6 +1,8 @@
 //! The parts of a deployed service around its jobs and HTTP routes: its configuration, its health
 //! probes and its stop.
 
+#[cfg(feature = "kubernetes")]
+mod api_server;
 mod environment;
 pub(crate) mod error;
 pub(crate) mod lifecycle;

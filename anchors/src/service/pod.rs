@@ -5,36 +5,44 @@ use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
 use quorate::{Member, member::Builder};
 
 use super::{
+    api_server::ApiServer,
     environment::{Environment, OFF, POD_IP, all_interfaces},
     error::SetupError,
     secrets::with_secrets,
 };
-use crate::{KubernetesLease, report::with_causes};
+use crate::KubernetesLease;
 
 /// Returns the builder of this pod's member of the cluster `cluster`, with a [`KubernetesLease`] as
 /// its anchor. Call its methods to change or add options, and then [`Builder::start`].
+///
+/// The pods can lose their tree, so they refuse values, ACLs and quotas outside the subtrees in
+/// `rebuildable`. Locks, leaders and the other recipes need no entry: see [`Builder::rebuildable`].
 ///
 /// It reads the environment variables that quorate's Helm chart sets, and that quorate's manual
 /// lists (docs/service.md, "Starting"). `LEASE`, `DATA`, `POD_IP` and
 /// [`SECRET_FILE`](crate::secrets_from_env) are required. The Lease is created if it is missing.
 /// `CLUSTER_NAME` overrides `cluster`, and the cluster's name must never change.
 ///
+/// The Lease is in the pod's own Kubernetes cluster, or, outside a pod, in that of the kubeconfig.
+/// A pod that has a kubeconfig must choose, with `LEASE_API=service-account` or `kubeconfig`.
+///
 /// `RECOVER_AFTER_SECONDS` sets [`Builder::recover_after`]: 20 to 3600, or `off`. Default: 20.
 /// `OUTLAST_OUTAGE_SECONDS` sets [`Builder::outlast_anchor_outage`]: 0 to 3600. Default: 60.
 ///
-/// **With the defaults, a cluster that has lost its quorum recovers by itself, and may lose data.**
-/// Two or more replicas serve through `OUTLAST_OUTAGE_SECONDS` without the API server. In return,
-/// if all voters are lost at once, no new pod is ready for [longer than
+/// With the defaults, a cluster that has lost its quorum recovers by itself, possibly without the
+/// values in `rebuildable`. Two or more replicas serve through `OUTLAST_OUTAGE_SECONDS` without the
+/// API server. In return, if all voters are lost at once, no new pod is ready for [longer than
 /// that](Builder::outlast_anchor_outage). `RECOVER_AFTER_SECONDS` also limits TTLs, so raise it
 /// before you raise [`Builder::session_ttl`].
 ///
 /// For development, `STANDALONE=yes` selects [`Member::standalone`], which needs no other variable.
 /// It is refused beside `LEASE` or `POD_IP`, because every pod would then be the leader. Such a
-/// member has no port and no anchor, so its start fails if you add an address or `recover_after`.
+/// member refuses the same writes. It has no port and no anchor, so its start fails if you add an
+/// address or `recover_after`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// let builder = quorate_anchors::pod_builder("orders").await?;
+/// let builder = quorate_anchors::pod_builder("orders", &["/cache"]).await?;
 /// let member = builder.session_ttl(std::time::Duration::from_secs(5)).start()?;
 /// # Ok(()) }
 /// ```
@@ -47,10 +55,10 @@ use crate::{KubernetesLease, report::with_causes};
 /// # Panics
 ///
 /// Panics outside a tokio runtime, and so does `start`.
-pub async fn pod_builder(cluster: &str) -> Result<Builder, SetupError> {
+pub async fn pod_builder(cluster: &str, rebuildable: &[&str]) -> Result<Builder, SetupError> {
     let environment = Environment::of_process();
     if is_standalone(&environment)? {
-        return Ok(Member::standalone());
+        return Ok(Member::standalone().rebuildable(rebuildable));
     }
     let pod = Pod::read(&environment, cluster)?;
     let mut builder = Member::builder(pod.cluster)
@@ -63,10 +71,10 @@ pub async fn pod_builder(cluster: &str) -> Result<Builder, SetupError> {
     }
     builder = with_secrets(&environment, builder)?;
 
-    let config = kube::Config::infer().await.map_err(|error| no_client(&error))?;
-    let lease =
-        KubernetesLease::from_config(config, pod.lease).map_err(|error| no_client(&error))?;
-    Ok(builder.anchor(lease.create_if_missing(true), tokio::spawn))
+    let config = ApiServer::choose(&environment)?.config().await?;
+    let lease = KubernetesLease::from_config(config, pod.lease)
+        .map_err(|error| SetupError::kubernetes(&error))?;
+    Ok(builder.anchor(lease.create_if_missing(true), tokio::spawn, rebuildable))
 }
 
 /// The checked variables of a pod, other than its secrets.
@@ -143,10 +151,6 @@ fn seconds(text: &str, range: RangeInclusive<u64>) -> Result<Duration, String> {
         Ok(seconds) if range.contains(&seconds) => Ok(Duration::from_secs(seconds)),
         _ => Err(format!("must be whole seconds from {} to {}", range.start(), range.end())),
     }
-}
-
-fn no_client(error: &dyn std::error::Error) -> SetupError {
-    SetupError::Kubernetes { why: with_causes(error) }
 }
 
 const STANDALONE: &str = "STANDALONE";

@@ -20,11 +20,11 @@ use crate::report::with_causes;
 /// [`Builder::accept_secret`], [`Builder::client_secret`] and [`Builder::superuser`]. quorate's
 /// manual lists them (docs/service.md, "Starting").
 ///
-/// With `SECRET_FILE=off`, the members have no secret. **Any process that reaches their port can
-/// then act as a member**, unless you set certificates. `pod_builder` already calls this function.
+/// With `SECRET_FILE=off`, the members have no secret, and start only if you set certificates.
+/// `pod_builder` already calls this function.
 ///
 /// ```no_run
-/// let builder = quorate::Member::builder("orders").data("data").listen("0.0.0.0:7001");
+/// let builder = quorate::Member::builder("orders").data("/var/lib/orders").listen("0.0.0.0:7001");
 /// let builder = quorate_anchors::secrets_from_env(builder)?;
 /// # Ok::<(), quorate_anchors::SetupError>(())
 /// ```
@@ -46,9 +46,8 @@ pub(super) fn with_secrets(
         let secret = ClusterSecret::from_file(file);
         secret.map_err(|error| environment.invalid(variable, with_causes(&error)))
     };
-    // If this variable were optional, a typing error in its name would leave the member port open.
     let remedy = "set it to a file with the members' secret, such as the output of \
-        `openssl rand -hex 32`, or to `off` for unauthenticated connections";
+        `openssl rand -hex 32`, or to `off` if the program sets certificates";
     let file = environment.required("SECRET_FILE", remedy)?;
     if file != OFF {
         builder = builder.secret(read("SECRET_FILE", file)?);

@@ -88,7 +88,7 @@ impl Deployment {
             // `patient` sets timeouts that a busy machine does not reach.
             .found_at_once(true)
             .configure(patient)
-            .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)));
+            .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)), &["/"]);
         if let Some(wait) = self.recover_after {
             builder = builder.recover_after(wait);
         }

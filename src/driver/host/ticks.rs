@@ -104,7 +104,7 @@ impl Host {
         self.renew_permission(now.mono);
     }
 
-    /// Passes the state of the connections and the expiry of certificates to the node, if that is due.
+    /// Passes the state of the connections and the expiry of certificates to the node, if due.
     fn update_peers(&mut self, now: Duration) {
         if now < self.next_peers_update {
             return;

@@ -604,6 +604,7 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
     let mut drivers: Vec<Driver> = (1..=3)
         .map(|n| {
             let config = Config::founding(ClusterId::named("threads"), id(n), [1, 2, 3].map(id))
+                .found_at_once(true)
                 .limits(patient_limits())
                 .tick_interval(Duration::from_millis(10))
                 .renewal_interval(Duration::from_millis(100))

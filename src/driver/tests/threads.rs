@@ -173,6 +173,7 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
     let disks = [(); 3].map(|()| FaultyFs::default());
     let drivers = ids.map(|id| {
         let config = Config::founding(ClusterId::named("testbed"), id, ids)
+            .found_at_once(true)
             .limits(limits.clone())
             .tick_interval(Duration::from_millis(10))
             .renewal_interval(Duration::from_millis(100));
@@ -435,6 +436,7 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
     let (board, panics) = (MemoryNetwork::new(), Arc::new(AtomicBool::new(false)));
     let drivers = [1, 2, 3].map(|n| {
         let config = Config::founding(ClusterId::named("testbed"), id(n), [1, 2, 3].map(id))
+            .found_at_once(true)
             .tick_interval(Duration::from_millis(10))
             .renewal_interval(Duration::from_millis(100));
         let inbox = Inbox::new();

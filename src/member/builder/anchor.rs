@@ -5,6 +5,7 @@ use std::{
     future::Future,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     pin::Pin,
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,6 +15,7 @@ use super::Builder;
 use crate::{
     config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
     member::{Anchor, MemberError, anchor::UnspawnedTask, settings::AnchorSettings},
+    path::Path,
     platform::system::boot_id,
 };
 
@@ -26,11 +28,12 @@ impl Builder {
     /// calls to the anchor, and ends with the member. Its runtime must keep running until then, so
     /// await `shutdown` instead of blocking in `stop`.
     ///
-    /// **The tree lives only as long as its instances**, so keep in it only what the application
-    /// can rebuild. When the last instance stops, the next cluster starts with an empty tree. The
-    /// znode `/quorate/founded` [announces each new
-    /// cluster](crate::manual::anchors#what-a-new-cluster-forgets). Fencing tokens and
-    /// [ids](crate::service::Ids) keep growing.
+    /// The tree lives only as long as its instances: an orderly stop of the last one or a recovery
+    /// can empty it. The member therefore refuses values, ACLs and quotas outside the subtrees in
+    /// `rebuildable`, as [`rebuildable`](Self::rebuildable) describes. Locks, leaders, schedules,
+    /// partitions, registrations and ids need no entry there. The znode `/quorate/founded`
+    /// [announces each new cluster](crate::manual::anchors#what-a-new-cluster-forgets). Fencing
+    /// tokens and [ids](crate::service::Ids) keep growing.
     ///
     /// - The cluster [chooses its voters](crate::manual::anchors#limits). If one of two voters is
     ///   lost, the anchor lets the other [go on alone](crate::manual::failures#two-replicas), with
@@ -60,7 +63,8 @@ impl Builder {
     /// let member = quorate::Member::builder("orders")
     ///     .data("/scratch")
     ///     .listen("0.0.0.0:7001")
-    ///     .anchor(anchor, tokio::spawn)
+    ///     .secret(quorate::tcp::ClusterSecret::from_file("/etc/orders.secret")?)
+    ///     .anchor(anchor, tokio::spawn, &["/cache"])
     ///     .start()?;
     /// member.ready().await?;
     /// // Serve until the process is told to stop.
@@ -72,8 +76,29 @@ impl Builder {
         mut self,
         anchor: impl Anchor,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> T + Send + 'static,
+        rebuildable: &[&str],
     ) -> Self {
         self.anchor = Some(UnspawnedTask::new(anchor, spawn));
+        self.rebuildable(rebuildable)
+    }
+
+    /// Refuses what a cluster with an [`anchor`](Self::anchor) could lose, except in `subtrees`,
+    /// which the application can rebuild. `anchor` sets this itself. Set it on a
+    /// [standalone](crate::Member::standalone) member, so that a test gets the same refusals.
+    ///
+    /// Elsewhere, storing a value or an ACL in a znode that is not ephemeral, or setting a quota,
+    /// fails with [`SubmitError::NotRebuildable`](crate::error::SubmitError::NotRebuildable). That
+    /// includes counters and values with a TTL. Each member applies its own list, to its own calls
+    /// and to those of its clients. A second call replaces the list.
+    ///
+    /// ```
+    /// let member = quorate::Member::standalone().rebuildable(&["/cache"]).start()?;
+    /// member.put("/cache/rates", "1.08").wait()?;
+    /// assert!(member.put("/last-invoiced", "17").wait().is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn rebuildable(mut self, subtrees: &[&str]) -> Self {
+        self.rebuildable = Some(subtrees.iter().map(|&path| path.to_owned()).collect());
         self
     }
 
@@ -106,7 +131,7 @@ impl Builder {
     /// # use std::time::Duration;
     /// # use quorate::member::{Anchor, Builder};
     /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
-    /// builder.anchor(lease, tokio::spawn).recover_after(Duration::from_secs(20))
+    /// builder.anchor(lease, tokio::spawn, &[]).recover_after(Duration::from_secs(20))
     /// # }
     /// ```
     #[doc(alias = "auto_rescue", alias = "lease_duration")]
@@ -139,7 +164,7 @@ impl Builder {
     /// # use quorate::member::{Anchor, Builder};
     /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
     /// builder
-    ///     .anchor(lease, tokio::spawn)
+    ///     .anchor(lease, tokio::spawn, &[])
     ///     .recover_after(Duration::from_secs(20))
     ///     .outlast_anchor_outage(Duration::from_secs(60))
     /// # }
@@ -163,7 +188,7 @@ impl Builder {
     /// ```no_run
     /// # use quorate::member::{Anchor, Builder};
     /// # fn example(builder: Builder, lease: impl Anchor) -> Builder {
-    /// builder.anchor(lease, tokio::spawn).wait_for_successor(false)
+    /// builder.anchor(lease, tokio::spawn, &[]).wait_for_successor(false)
     /// # }
     /// ```
     #[doc(alias = "Recreate", alias = "fast_shutdown")]
@@ -190,6 +215,12 @@ impl Builder {
             return Err(MemberError::TtlTooLong { ttl, max });
         }
         Ok(())
+    }
+
+    /// Returns the checked value of `rebuildable`.
+    pub(super) fn rebuildable_subtrees(&self) -> Result<Option<Arc<[Path]>>, MemberError> {
+        let parse = |paths: &Vec<String>| paths.iter().map(|path| Path::new(path)).collect();
+        self.rebuildable.as_ref().map(parse).transpose().map_err(MemberError::Subtree)
     }
 
     /// Returns the checked value of `recover_after`.

@@ -122,6 +122,8 @@ pub struct Builder {
     founders: BTreeSet<String>,
     seeds: BTreeSet<String>,
     anchor: Option<UnspawnedTask>,
+    /// The only subtrees in which the application may store data, or `None` for no such limit.
+    rebuildable: Option<Vec<String>>,
     recover_after: Option<Duration>,
     /// The value of `outlast_anchor_outage`.
     anchor_outage: Duration,
@@ -161,6 +163,7 @@ impl Builder {
             founders: BTreeSet::new(),
             seeds: BTreeSet::new(),
             anchor: None,
+            rebuildable: None,
             recover_after: None,
             anchor_outage: Duration::ZERO,
             found_at_once: false,
@@ -552,6 +555,11 @@ impl Builder {
         if let Some(ttl) = self.fast_takeover {
             let configure = Arc::clone(&self.configure);
             self.configure = Arc::new(move |config| configure(config).fast_takeover(ttl));
+        }
+        if let Some(subtrees) = self.rebuildable_subtrees()? {
+            let configure = Arc::clone(&self.configure);
+            self.configure =
+                Arc::new(move |config| configure(config).rebuildable(Arc::clone(&subtrees)));
         }
         Ok(self)
     }

@@ -25,7 +25,7 @@ fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_
 
 #[test]
 fn the_last_instance_waits_for_a_successor_unless_that_is_turned_off() {
-    let anchored = || Member::builder("a").anchor(InMemory::default(), drop);
+    let anchored = || Member::builder("a").anchor(InMemory::default(), drop, &["/"]);
     let waits = |builder: Builder| {
         let settings = builder.anchor_settings("127.0.0.1:1".parse().unwrap()).unwrap();
         settings.expect("it has an anchor").waits_for_successor

@@ -38,11 +38,15 @@ impl Anchor for InMemory {
 
 /// Returns the options of an instance on a free port, whose calls to `anchor` get their own thread.
 pub(super) fn builder(world: &World, dir: &str, anchor: &InMemory) -> Builder {
-    world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), |calls| {
-        thread::spawn(|| {
-            tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(calls)
-        })
-    })
+    world.builder(dir, "127.0.0.1:0").anchor(
+        anchor.clone(),
+        |calls| {
+            thread::spawn(|| {
+                tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(calls)
+            })
+        },
+        &["/"],
+    )
 }
 
 /// Returns the text and the zxid of the znode that describes the founding of the member's cluster.
@@ -113,7 +117,9 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     let longest = Duration::from_secs(30);
     assert!(refusal(anchored("1").founders(["a:1"])).contains("exclude each other"));
     assert!(refusal(anchored("1").session_ttl(2 * longest)).contains("at most 30s"));
-    assert!(refusal(Member::standalone().anchor(anchor.clone(), drop)).contains("`anchor`"));
+    assert!(
+        refusal(Member::standalone().anchor(anchor.clone(), drop, &["/"])).contains("`anchor`")
+    );
 
     // The directory `1` gets a cluster with an anchor, and `2` one with a founder.
     let member = anchored("1").session_ttl(longest).start().unwrap();

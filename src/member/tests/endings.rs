@@ -25,7 +25,8 @@ fn dropping_a_member_does_not_cancel_its_shutdown_and_nothing_warns() {
         let mut all = Vec::new();
         for dir in ["1", "2", "3"] {
             // The calls to the anchor need this thread.
-            let builder = world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), tokio::spawn);
+            let builder =
+                world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), tokio::spawn, &["/"]);
             // The first member stops last, and then waits for a successor for half of its patience.
             // A lower patience keeps that wait short.
             let patience = if all.is_empty() { Duration::from_secs(16) } else { DEADLINE };
@@ -52,7 +53,11 @@ fn a_shutdown_that_nothing_awaits_does_not_block_the_thread_of_its_anchor() {
     let (world, anchor) = (World::new(&[]), InMemory::default());
     one_thread().block_on(async {
         let start = |dir| {
-            world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), tokio::spawn).start().unwrap()
+            world
+                .builder(dir, "127.0.0.1:0")
+                .anchor(anchor.clone(), tokio::spawn, &["/"])
+                .start()
+                .unwrap()
         };
         let first = start("1");
         first.put("/value", "kept").await.unwrap();

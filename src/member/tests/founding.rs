@@ -51,7 +51,9 @@ fn host_with(
         tcp.connect(NodeId::new(*peer).unwrap(), address).unwrap();
     }
     let host = Host::builder(config).transport(tcp, inbox).open(MemoryStore::new());
-    Driver::spawn(host.unwrap()).unwrap()
+    let driver = Driver::spawn(host.unwrap()).unwrap();
+    drop(driver.found());
+    driver
 }
 
 /// Returns the configuration of the host `id`, which bootstraps a cluster of the ids `founders`.
@@ -140,7 +142,7 @@ fn a_bootstrap_beside_a_silent_seed_is_a_warning_that_names_it() {
     let log = LogCapture::default();
     let world = listening(&at[..1]);
     let builder = world.builder("data", &at[0]).seeds([&at[1]]).logger(log.logger());
-    ready(&[&builder.start().unwrap()]);
+    ready(&[&asked(builder)]);
     let text = log.text();
     let mut lines = text.lines().filter(|line| line.contains("bootstrapping a new cluster"));
     let line = lines.next().unwrap();
@@ -221,7 +223,7 @@ fn founders_wait_for_a_seed_that_rejects_their_secret() {
     let old = old_world.builder("data", &at[1]).secret(secret).start().unwrap();
     ready(&[&old]);
     let world = listening(&at[..1]);
-    let new = world.builder("data", &at[0]).seeds([&at[1]]).start().unwrap();
+    let new = asked(world.builder("data", &at[0]).seeds([&at[1]]));
     wait_for_cause(&new, "the secret is missing or wrong");
     drop(old);
     ready(&[&new]);
@@ -234,7 +236,7 @@ fn a_caller_without_the_secret_delays_a_sole_founder_only_while_it_calls() {
     let stray = host(founder(2, &[2]).found_at_once(true), &at[1], &[(7, &at[0])]);
     let world = listening(&at[..1]);
     let secret = ClusterSecret::new("the secret of the new cluster").unwrap();
-    let new = world.builder("data", &at[0]).secret(secret).start().unwrap();
+    let new = asked(world.builder("data", &at[0]).secret(secret));
     wait_for_cause(&new, "connecting to this address from 127.");
     drop(stray);
     ready(&[&new]);

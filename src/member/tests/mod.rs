@@ -60,12 +60,16 @@ impl World {
             .configure(patient)
     }
 
-    /// Starts an instance, and asks it to found a cluster.
     fn start(&self, dir: &str, listen: &str) -> Member {
-        let member = self.builder(dir, listen).start().expect("the options are right");
-        member.found();
-        member
+        asked(self.builder(dir, listen))
     }
+}
+
+/// Starts an instance, and asks it to found a cluster.
+fn asked(builder: Builder) -> Member {
+    let member = builder.start().expect("the options are right");
+    member.found();
+    member
 }
 
 /// Sets timeouts that a busy machine does not reach: 2 s for elections, and 60 s for requests.
@@ -371,12 +375,7 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     until("three vote", || (members(&all[0]) == (3, 3)).then_some(()));
     let read = all[2].client().get(&path, Consistency::Linearizable).wait().expect("it is there");
     assert_eq!(&read.0[..], b"1");
-    // The only warning that is tolerated is the one about a port without a secret.
-    let log = log.text();
-    assert!(
-        log.lines().all(|line| line.contains("unauthenticated")),
-        "nothing needs an operator: {log}"
-    );
+    assert_eq!(log.text(), "", "nothing needs an operator");
 }
 
 /// A member that was removed during a partition rejoins, and its process keeps running.

@@ -133,7 +133,7 @@ fn a_panic_that_ends_the_future_of_the_anchor_stops_its_member() {
     let world = World::new(&[]);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let spawn = move |calls| thread::spawn(move || runtime.block_on(calls));
-    assert_stops(&world.builder("1", "127.0.0.1:0").anchor(Broken, spawn).start().unwrap());
+    assert_stops(&world.builder("1", "127.0.0.1:0").anchor(Broken, spawn, &["/"]).start().unwrap());
 }
 
 #[test]

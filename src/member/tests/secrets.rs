@@ -114,7 +114,9 @@ fn requests_and_storage_hide_secrets() {
     let entry = LogEntry::new(1, 1, EntryKind::Normal, encoded);
     assert_hides(&entry);
 
-    let config = || Config::founding(ClusterId::named("tests"), id, [id]).build().unwrap();
+    let config = || {
+        Config::founding(ClusterId::named("tests"), id, [id]).found_at_once(true).build().unwrap()
+    };
     let fs = MemoryFs::default();
     let open =
         || Wal::open(Arc::new(fs.clone()), "/data".as_ref(), config().cluster(), id).unwrap();
@@ -203,16 +205,6 @@ fn the_records_and_connections_of_zookeeper_hide_secrets() {
     assert_hides(&options);
     let member = Member::standalone().start().unwrap();
     assert_hides(&Listener::spawn(member.client(), ([127, 0, 0, 1], 0).into(), options).unwrap());
-}
-
-/// A standalone member has no port that another process could reach.
-#[test]
-fn a_standalone_member_does_not_warn_of_an_unauthenticated_port() {
-    let log = testkit::log::LogCapture::default();
-    let member = Member::standalone().logger(log.logger()).start().unwrap();
-    member.ready().wait().unwrap();
-    let text = log.text();
-    assert!(!text.is_empty() && !text.contains("member port"), "{text}");
 }
 
 #[test]

@@ -98,13 +98,14 @@ fn describe(cx: &Context<'_>, peers: impl IntoIterator<Item = (NodeId, Release)>
         .into_iter()
         .map(|(id, release)| format!("member {id} runs release {release}"))
         .collect();
-    let (floor, own) = (Release::FLOOR, Release::OWN);
+    let floor = Release::FLOOR;
+    let own = Release::OWN;
     let remedy = if cx.rules >= floor {
         format!("start each with release {own}")
     } else {
         format!(
-            "upgrade all members to {floor} first, and finish that upgrade. With data on disks, you \
-             can instead stop all members, and start them with release {own}"
+            "upgrade all members to {floor} first, and finish that upgrade. With data on disks, \
+             you can instead stop all members, and start them with release {own}"
         )
     };
     format!("{}, and this member refuses releases before {floor}: {remedy}", peers.join(", "))

@@ -220,9 +220,7 @@ impl Admission {
             && sender.boot.counter > 1
             && self.identity.pin(from).is_none()
             && cx.membership.store(from) == Some(sender.store);
-        // An empty member must not take the state of a leader before it knows that one's release.
-        let is_unknown = cx.is_joining() && self.identity.pin(from).is_none();
-        if !may_be_unpinned_copy && !is_unknown && !self.identity.requires_hello(from, sender) {
+        if !may_be_unpinned_copy && !self.identity.requires_hello(from, sender) {
             return Ok(());
         }
 

@@ -63,6 +63,17 @@ impl Node {
         Some(Upgrade { to, held_back_by: self.members_before(to) })
     }
 
+    /// Greets `peer` if this member is empty, and does not know that one's release. Returns whether
+    /// it did. It must not take the state of a peer that it would refuse.
+    pub(in crate::node) fn ask_for_unknown_release(&mut self, peer: NodeId) -> bool {
+        let is_unknown = !self.has_state() && self.releases.of(peer).is_none();
+        if is_unknown {
+            let asks_for_reply = true;
+            self.greet(peer, asks_for_reply);
+        }
+        is_unknown
+    }
+
     /// Returns the release of a member. One that has sent no accepted `Hello` counts as the floor,
     /// because it cannot take part with an earlier release, and must not keep the others from
     /// serving.

@@ -97,6 +97,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         | SubmitError::FoundersVote
         | SubmitError::Refused { .. }
         | SubmitError::Reserved { .. }
+        | SubmitError::NotRebuildable { .. }
         | SubmitError::Unreachable { .. }
         | SubmitError::MemberTooOld { .. }
         | SubmitError::Ended(_)

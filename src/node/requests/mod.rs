@@ -27,6 +27,7 @@ pub(super) mod keep_alives;
 pub(super) mod pending;
 pub(super) mod rate;
 pub(super) mod reads;
+mod rebuildable;
 pub(super) mod replay;
 pub(super) mod restoring;
 pub(super) mod rounds;

@@ -166,7 +166,7 @@ impl Node {
     fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
         let txn = txn.sparing_reserved();
         self.check_txn(&txn, writer)?;
-        Ok(txn)
+        self.confine_to_rebuildable(txn)
     }
 
     /// Answers a duplicate command from the session's cached replies, bypassing the checks for new

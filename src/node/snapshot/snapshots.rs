@@ -251,6 +251,8 @@ impl Node {
         if self.consensus.is_installing() {
             return;
         }
+        // The answer precedes the first chunk, unless it is lost.
+        self.ask_for_unknown_release(from);
         let SnapshotId { index, term } = id;
         if index <= self.consensus.applied_index() {
             // The leader has missed an acknowledgement, and sends no entries until the transfer
@@ -343,6 +345,10 @@ impl Node {
         from: NodeId,
         chunk: Chunk,
     ) -> Result<(), StepError> {
+        // The chunk is pulled again.
+        if self.ask_for_unknown_release(from) {
+            return Ok(());
+        }
         let Some(incoming) = self.transfers.incoming.as_mut() else {
             return Ok(());
         };

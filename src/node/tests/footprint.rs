@@ -182,6 +182,7 @@ fn only_a_new_cluster_without_configured_limits_shortens_its_history() {
             cluster.nodes.insert(member, Node::open(config, disk.open()).expect("opens"));
             cluster.outputs.insert(member, Vec::new());
         }
+        cluster.node(id(1)).found();
         let leader = cluster.elect();
         cluster.run(3);
         cluster.assert_agreement();

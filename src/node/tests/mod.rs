@@ -47,6 +47,7 @@ mod proposals;
 mod readiness;
 mod reads;
 mod reaping;
+mod rebuildable;
 mod releases;
 mod reserved;
 mod responsiveness;

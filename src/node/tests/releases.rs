@@ -112,6 +112,19 @@ fn a_new_cluster_begins_with_the_rules_of_the_release_that_all_founders_run() {
 }
 
 #[test]
+fn an_empty_member_takes_no_snapshot_before_it_knows_the_release_of_the_leader() {
+    let mut cluster = Cluster::elected(1);
+    cluster.lose = Box::new(|frame| frame.to == id(2) && matches!(frame.body, Body::Hello(_)));
+    cluster.join(2);
+    cluster.change(id(1), Request::AddLearner(id(2))).expect("added");
+    cluster.run(40);
+    assert!(!cluster.nodes[&id(2)].has_state());
+    cluster.lose = Box::new(|_| false);
+    cluster.run(40);
+    assert!(cluster.nodes[&id(2)].has_state());
+}
+
+#[test]
 fn an_upgrade_can_be_taken_back_until_all_have_run_the_release_for_the_delay() {
     let mut cluster = earlier(3);
     for member in [1, 2] {

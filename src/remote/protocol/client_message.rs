@@ -21,7 +21,7 @@ use crate::{
     },
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     item::put_delimited,
-    op::{Detail, EventKind, Filter, Identities, Op, Step},
+    op::{Detail, EventKind, Filter, Identities, Op, Step, Txn},
     path::Path,
     proto::{self, client_message_record, op_record, read_ask},
     release::Release,
@@ -226,9 +226,9 @@ fn request_to_proto(request: &Request) -> client_message_record::Kind {
             epoch: seq.epoch,
             seq: seq.seq,
             acked: seq.acked,
-            txn: Some(txn_to_proto(txn)),
+            txn: Some(request_txn_to_proto(txn)),
         }),
-        Request::Txn { txn, .. } => Proto::Txn(txn_to_proto(txn)),
+        Request::Txn { txn, .. } => Proto::Txn(request_txn_to_proto(txn)),
         Request::CloseSession { seq } => Proto::Close(proto::CloseSession {
             session: seq.session.as_u64(),
             epoch: seq.epoch,
@@ -266,6 +266,17 @@ fn request_to_proto(request: &Request) -> client_message_record::Kind {
     }
 }
 
+fn request_txn_to_proto(txn: &Txn) -> proto::TxnRecord {
+    proto::TxnRecord { is_of_application: txn.is_of_application(), ..txn_to_proto(txn) }
+}
+
+/// A client of 0.9 does not tell the writes of its recipes from others, so all count as those.
+fn request_txn_from_proto(proto: proto::TxnRecord) -> Option<Txn> {
+    let is_of_application = proto.is_of_application;
+    let txn = txn_from_proto(Some(proto)).ok()?;
+    Some(if is_of_application { txn } else { txn.for_recipe() })
+}
+
 fn request_from_proto(proto: client_message_record::Kind) -> Option<Request> {
     use client_message_record::Kind as Proto;
     // The member replaces these with the identities of the connection.
@@ -273,9 +284,9 @@ fn request_from_proto(proto: client_message_record::Kind) -> Option<Request> {
     Some(match proto {
         Proto::SessionTxn(request) => Request::SessionTxn {
             seq: seq(request.session, request.epoch, request.seq, request.acked)?,
-            txn: txn_from_proto(request.txn).ok()?,
+            txn: request_txn_from_proto(request.txn?)?,
         },
-        Proto::Txn(txn) => Request::Txn { identities, txn: txn_from_proto(Some(txn)).ok()? },
+        Proto::Txn(txn) => Request::Txn { identities, txn: request_txn_from_proto(txn)? },
         Proto::Close(close) => {
             // A close acknowledges no replies, because it discards all of them.
             Request::CloseSession { seq: seq(close.session, close.epoch, close.seq, 0)? }

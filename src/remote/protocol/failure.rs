@@ -55,6 +55,7 @@ mod refused {
     pub(super) const ENDED: u32 = 15;
     /// An error that is sent as text only.
     pub(super) const OTHER: u32 = 16;
+    pub(super) const NOT_REBUILDABLE: u32 = 17;
 }
 
 /// Encodes a request failure. Errors of the state machine are sent as replies instead.
@@ -149,6 +150,9 @@ pub(super) fn refused_to_proto(error: &SubmitError) -> FailureRecord {
         SubmitError::Refused { why } => {
             FailureRecord { text: text_to_bytes(why), ..proto(refused::OTHER, 0, 0, 0) }
         }
+        SubmitError::NotRebuildable { path } => {
+            FailureRecord { text: text_to_bytes(path), ..proto(refused::NOT_REBUILDABLE, 0, 0, 0) }
+        }
         // A client needs no fields of these errors, so their text is enough.
         SubmitError::Path(_)
         | SubmitError::Reserved { .. }
@@ -195,6 +199,7 @@ pub(super) fn refused_from_proto(proto: &FailureRecord) -> Option<SubmitError> {
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
             held_back_by: nodes_from_bytes(&proto.nodes)?,
         },
+        refused::NOT_REBUILDABLE => SubmitError::NotRebuildable { path: message_text(proto) },
         refused::ENDED => SubmitError::Ended(message_text(proto)),
         // `refused::OTHER`, or a code that a later release has added.
         _ => SubmitError::Refused { why: message_text(proto) },

@@ -393,8 +393,14 @@ fn the_messages_of_release_0_9_are_read_and_written() {
     };
     assert_eq!((recorded("ask ").len(), recorded("tell ").len()), (asks().len(), tells().len()));
 
-    for (bytes, what) in recorded("ask ").into_iter().zip(asks()) {
+    for (bytes, mut what) in recorded("ask ").into_iter().zip(asks()) {
         let ask = ClientMessage::all(bytes.clone()).next().unwrap().unwrap();
+        // A cluster with an anchor must go on accepting every write of such a client.
+        if let ClientPayload::Request(Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }) =
+            &mut what
+        {
+            *txn = txn.clone().for_recipe();
+        }
         assert_eq!(ask.what, what);
         // Release 0.9 skips the field with the client's release, and does not write it.
         let record = proto::ClientMessageRecord { release: 0, ..record_of(&ask) };

@@ -96,7 +96,7 @@ impl LastFailure {
         let create = Op::Create { path: path.clone().into(), data: self.encode(), mode, acl: None };
         // Setting the data would keep the old TTL, and needs a permission that a leader may lack.
         let replace = Txn::all([Op::Delete { path: path.clone(), version: None }, create.clone()]);
-        replace.guard(Guard { path, check: Check::Exists(true) }).or_else([create])
+        replace.guard(Guard { path, check: Check::Exists(true) }).or_else([create]).for_recipe()
     }
 
     fn encode(&self) -> Bytes {

@@ -152,7 +152,10 @@ impl Definition {
                     // its parents, even under rules without `Put`. `None` makes the caller read
                     // again, and then create the parts.
                     (false, _) if self.companions.is_empty() => {
-                        return writer.compare_and_put(path, stat, data).await.map(|_| None);
+                        return writer
+                            .compare_and_put(path, stat, data, Txn::for_recipe)
+                            .await
+                            .map(|_| None);
                     }
                     // An operator's command is accepted as soon as the marker exists. A resumption
                     // that came before the inherited pause would succeed without an effect.
@@ -185,7 +188,7 @@ impl Definition {
             }
         }
         let txn = ops.into_iter().fold(txn, Txn::then);
-        let Err(error) = writer.txn(txn).await else { return Ok(Some(data)) };
+        let Err(error) = writer.txn(txn.for_recipe()).await else { return Ok(Some(data)) };
 
         match (error.op_cause(), self.path.parent()) {
             // The parent of a new recipe is missing too. Create it, and then start again.

@@ -214,7 +214,7 @@ impl Ids {
         }
 
         let writer = Writer::Service(Arc::clone(&self.service));
-        writer.modify(&path, |old| self.next_block(&path, old, allotment)).await?
+        writer.modify_for_recipe(&path, |old| self.next_block(&path, old, allotment)).await?
     }
 
     /// Chooses the block that follows the stored value `old`. Returns the data to store, and the

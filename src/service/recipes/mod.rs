@@ -420,7 +420,8 @@ impl ClaimAttempt {
         let session = self.session.clone();
         // A write of this origin has no timeout, and is not repeated in a later session.
         let origin = WriteOrigin::Claim(Arc::clone(session.cell()));
-        let (written, withdrawal) = self.inner().submit_withdrawable(origin, WritePlan::Txn(txn));
+        let (written, withdrawal) =
+            self.inner().submit_withdrawable(origin, WritePlan::Txn(txn.for_recipe()));
         *self.withdrawal.lock() = Some(withdrawal);
         async move {
             // Only a transaction of several operations has a list of outcomes.

@@ -29,7 +29,8 @@ fn founder() -> RemoteClient {
         draws += 1;
         draws.to_le_bytes()
     };
-    let host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
+    let mut host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
+    host.found();
     // The remote client looks at the slots of three members.
     testbed.hosts = vec![Some(host), None, None];
     RemoteClient::of(testbed)

@@ -59,6 +59,7 @@ fn refusals() -> Vec<SubmitError> {
         SubmitError::NeedsRelease { needed: Release::FLOOR, held_back_by: [id(3)].into() },
         SubmitError::NotHere { what: "view", instead: "read" },
         SubmitError::FoundersVote,
+        SubmitError::NotRebuildable { path: "/a".into() },
         SubmitError::Refused { why: "unknown".into() },
         SubmitError::Unreachable { tried: "peer".into() },
         SubmitError::MemberTooOld { version: 5 },
@@ -98,6 +99,7 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::Limit { .. }
         | SubmitError::Path(_)
         | SubmitError::Reserved { .. }
+        | SubmitError::NotRebuildable { .. }
         | SubmitError::Limits(_)
         | SubmitError::NeedsRelease { .. }
         | SubmitError::MemberTooOld { .. }

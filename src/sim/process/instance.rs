@@ -178,7 +178,8 @@ impl Machine {
         *context.shared.fast_takeover.lock() = config.fast_takeover;
         let own = self.settings();
         // The later founders must learn of the request from the first.
-        let is_asked = !self.is_unasked && !own.founders.iter().skip(1).any(|it| *it == own.name);
+        let is_later_founder = own.founders.iter().skip(1).any(|founder| *founder == own.name);
+        let is_asked = !self.is_unasked && !is_later_founder;
         let settings = Settings {
             cluster: CLUSTER.to_owned(),
             founders: own.founders.clone(),

@@ -46,7 +46,7 @@ fn anchored(anchor: &MemoryAnchor, data: &TempDir, name: &str) -> Builder {
         .listen("127.0.0.1:0")
         .found_at_once(true)
         .configure(patient)
-        .anchor(anchor.clone(), |calls| thread::spawn(|| block_on(calls)))
+        .anchor(anchor.clone(), |calls| thread::spawn(|| block_on(calls)), &["/"])
 }
 
 fn block_on<F: Future>(future: F) -> F::Output {
@@ -116,7 +116,7 @@ fn a_restarted_member_reclaims_the_lock_of_a_job_that_could_not_end() {
 fn an_instance_that_must_not_found_waits_until_an_empty_tree_is_allowed() {
     let data = tempfile::tempdir().unwrap();
     let builder = anchored(&MemoryAnchor::default(), &data, "only");
-    let member = builder.found_at_once(false).start().unwrap();
+    let member = builder.never_found(true).start().unwrap();
     // The reason names the operator's remedy, a rescue with `--allow-empty`.
     wait_until(|| member.waiting().is_some_and(|why| why.contains("allow-empty")));
     assert!(member.health().ready.is_err());

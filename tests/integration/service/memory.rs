@@ -4,25 +4,21 @@
 //! Each test measures the bytes that are freed when it drops the handles. Keeping every old value
 //! would take several times the bound that it asserts.
 
-use std::{env, process::Command};
-
 use peak_alloc::PeakAlloc;
 use quorate::{Filter, Limits};
 
-use super::fixture::{Access, SECOND, Sim, path};
+use super::fixture::{Access, SECOND, Sim, has_run_in_child, path};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-/// The environment variable that marks the child process.
-const IS_CHILD: &str = "QUORATE_TEST_CHILD";
 const VALUE_BYTES: usize = 16 << 10;
 
 #[test]
 #[ignore = "slow"]
 fn an_unread_follower_keeps_only_the_newest_value() {
-    if env::var_os(IS_CHILD).is_none() {
-        return run_in_child("service::memory::an_unread_follower_keeps_only_the_newest_value");
+    if has_run_in_child("service::memory::an_unread_follower_keeps_only_the_newest_value") {
+        return;
     }
     for access in [Access::Member, Access::Remote] {
         // The history and the log tail would share the old values, and hide their cost.
@@ -50,8 +46,8 @@ fn an_unread_follower_keeps_only_the_newest_value() {
 
 #[test]
 fn a_watch_without_its_view_keeps_no_tree() {
-    if env::var_os(IS_CHILD).is_none() {
-        return run_in_child("service::memory::a_watch_without_its_view_keeps_no_tree");
+    if has_run_in_child("service::memory::a_watch_without_its_view_keeps_no_tree") {
+        return;
     }
     let mut limits = Limits::default();
     limits.history_bytes_max = 4 * VALUE_BYTES;
@@ -68,13 +64,4 @@ fn a_watch_without_its_view_keeps_no_tree() {
     drop(watches);
     let retained = before.saturating_sub(ALLOCATOR.current_usage());
     assert!(retained < 10 * VALUE_BYTES, "{retained} bytes");
-}
-
-/// Runs only the test with this full name in a new process, and checks that it has passed.
-fn run_in_child(test: &str) {
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", "--include-ignored", test]);
-    let output = command.env(IS_CHILD, "1").output().unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
 }

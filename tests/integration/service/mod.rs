@@ -15,6 +15,7 @@
 
 mod broker;
 mod client;
+mod directories;
 mod distance;
 mod embedding;
 mod fenced;
@@ -27,6 +28,7 @@ mod locks;
 mod members;
 mod memory;
 mod panics;
+mod rebuildable;
 mod recipes;
 mod remote;
 mod scans;

@@ -197,7 +197,7 @@ fn the_logger_may_panic_at_a_refused_connection() {
     let data = TempDir::new().unwrap();
     let (logger, has_panicked) = fragile_logger("quorate::tcp");
     let spawn = |calls| thread::spawn(|| block_on(calls));
-    let member = start(builder(&data).logger(logger).anchor(Hanging::default(), spawn));
+    let member = start(builder(&data).logger(logger).anchor(Hanging::default(), spawn, &["/"]));
     has_panicked.store(false, SeqCst);
     let mut stranger = TcpStream::connect(member.transport().local_addr()).unwrap();
     stranger.write_all(&[0xff; 256]).unwrap();
@@ -210,7 +210,8 @@ fn a_cancelled_call_of_an_anchor_may_panic_when_it_is_dropped() {
     let data = TempDir::new().unwrap();
     let (fragile, has_panicked) = Fragile::new();
     let anchor = Hanging { first_read: Some(fragile), record: None };
-    let member = start(builder(&data).anchor(anchor, |calls| thread::spawn(|| block_on(calls))));
+    let member =
+        start(builder(&data).anchor(anchor, |calls| thread::spawn(|| block_on(calls)), &["/"]));
     assert!(has_panicked.load(SeqCst));
     member.put("/after", "").wait().unwrap();
 }
@@ -227,7 +228,7 @@ fn a_panic_that_only_drops_the_future_of_the_anchor_does_not_stop_the_member() {
         });
         send_thread.send(thread).unwrap();
     };
-    let member = start(builder(&data).anchor(Hanging::default(), spawn));
+    let member = start(builder(&data).anchor(Hanging::default(), spawn, &["/"]));
     drop(fail);
     assert!(runtime.recv().unwrap().join().is_err());
     member.put("/after", "").wait().unwrap();

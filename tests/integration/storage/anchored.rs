@@ -181,9 +181,11 @@ impl Stage {
             .listen("127.0.0.1:0")
             // This skips the 15 s for which an empty instance listens for an existing cluster.
             .found_at_once(true)
-            .anchor(InMemory(Arc::clone(&self.record)), |calls| {
-                thread::spawn(move || runtime.block_on(calls))
-            });
+            .anchor(
+                InMemory(Arc::clone(&self.record)),
+                |calls| thread::spawn(move || runtime.block_on(calls)),
+                &["/"],
+            );
         if let Some(wait) = self.recover_after {
             builder = builder.recover_after(wait);
         }

@@ -32,9 +32,10 @@ impl Options {
     /// Fails if the transport would refuse to listen without credentials. This comes before any
     /// change to the data directory, and its error names the options of the command.
     pub(crate) fn check_member_port(&self) -> Result<(), String> {
-        let Some(peer) = self.peer.as_ref().filter(|_| !self.has_member_credentials()) else {
+        let Some(peer) = &self.peer else { return Ok(()) };
+        if self.has_member_credentials() {
             return Ok(());
-        };
+        }
         let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
         if look_up(&peer.value).is_ok_and(|found| found.iter().all(is_loopback)) {
             return Ok(());

@@ -31,9 +31,12 @@ fn empty_servers_start_an_ensemble_only_once_and_on_request() {
     start(&mut servers);
     servers.wait_for_log(1, "nobody has asked");
 
-    servers.kill(1);
-    File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    start(&mut servers);
+    // An old marker may be part of an image, or lie below a volume that is not mounted.
+    let old = servers.path("old");
+    File::create(&old).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::rename(old, &marker).unwrap();
+    wait::until("the marker is gone", || !marker.exists());
+    fs::write(&marker, "").unwrap();
     servers.wait_for_voters(&[1, 2]);
 }
 

@@ -38,7 +38,7 @@ use crate::{
     id::{LeaseId, Secret, SessionId, Zxid},
     namespace::{Contents, SNAPSHOTS_MAX},
     node::Node,
-    op::{Identities, OpError, Outcome, Rights},
+    op::{Identities, OpError, Outcome, Rights, reserved::SERVER_LIST},
     path::Path,
     remote::{
         ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerMessage, ServerPayload,
@@ -602,6 +602,10 @@ impl RemoteClient {
     ) -> Result<Option<Ticket>, SubmitRejection> {
         let identities = self.identities.clone();
         let request = match request {
+            // The address of a new server is part of a membership change.
+            Request::Txn { txn, .. } if self.may_administer() && txn.only_sets(SERVER_LIST) => {
+                Request::Txn { identities: Identities::superuser(), txn }
+            }
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
             Request::OpenSession { secret, ttl, .. } => {
                 let request = Request::OpenSession { secret, ttl, identities };

@@ -282,8 +282,7 @@ fn bootstraps(controller: &mut Controller, now: Duration) -> bool {
 /// one for 3 s before they bootstrap.
 #[test]
 fn an_objection_suspends_a_bootstrap_that_has_begun() {
-    let mut controller = Controller::new(settings());
-    controller.store_absent(false, at(0));
+    let mut controller = empty(settings());
     assert!(!bootstraps(&mut controller, at(0)));
     assert!(bootstraps(&mut controller, at(4)));
     controller.node_started(id(1), 1, NodeStart::Bootstrap, at(4));
@@ -298,8 +297,7 @@ fn an_objection_suspends_a_bootstrap_that_has_begun() {
 
 #[test]
 fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
-    let mut controller = Controller::new(Settings { seeds: ["c:1".into()].into(), ..settings() });
-    controller.store_absent(false, at(0));
+    let mut controller = empty(Settings { seeds: ["c:1".into()].into(), ..settings() });
     for seconds in 0..20 {
         // A process answers with no bytes until it has read its directory.
         let result = Ok(Answer { bytes: Vec::new(), local_ip: None });

@@ -35,16 +35,6 @@ fn all_frames_of_an_outdated_boot_are_refused_without_an_answer() {
 }
 
 #[test]
-fn an_empty_member_takes_nothing_from_a_peer_whose_release_it_does_not_know() {
-    let mut fixture = Fixture::joiner();
-    assert!(fixture.receive(&plain(2, 2, 1)).0.is_err());
-    fixture.receive_all(&[greeting(2, 2, 1, of_0_8(member_hello(1)))]);
-    assert!(fixture.receive(&plain(2, 2, 1)).0.is_err());
-    fixture.receive_all(&[greeting(3, 3, 1, member_hello(1))]);
-    assert!(fixture.receive(&plain(3, 3, 1)).0.is_ok());
-}
-
-#[test]
 fn an_outdated_peer_is_named_while_it_runs_and_blamed_only_if_it_is_needed() {
     let mut fixture = leaderless();
     fixture.receive_all(&[greeting(4, 4, 1, of_0_8(member_hello(1)))]);

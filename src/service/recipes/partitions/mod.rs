@@ -219,7 +219,8 @@ impl Writer {
         Operation::new(&client, async move {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
-            self.modify(&owners, |old| Ok((grown_count(&owners, old, count)?, ()))).await?
+            self.modify_for_recipe(&owners, |old| Ok((grown_count(&owners, old, count)?, ())))
+                .await?
         })
     }
 }

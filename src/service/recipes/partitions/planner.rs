@@ -161,7 +161,7 @@ impl Planner<'_> {
     /// Writes a revised plan. Returns `Ok` after a failure too, if planning again can help.
     async fn write(&self, txn: Txn) -> Result<(), Error> {
         let _wait = self.retrier.wait();
-        match self.term.txn(txn).await {
+        match self.term.txn(txn.for_recipe()).await {
             Ok(_) => Ok(()),
             // Another planner was faster, or the group was deleted. The followers will show it.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {

@@ -122,7 +122,8 @@ impl Presence {
             let exists = Guard { path: znode.path.clone(), check: Check::Exists(true) };
             // If this write fails, the znode may expire, and the group then only forgets this
             // instance.
-            drop(term.txn(Txn::all([znode.set()]).guard(exists).or_else([znode.create()])));
+            let rewrite = Txn::all([znode.set()]).guard(exists).or_else([znode.create()]);
+            drop(term.txn(rewrite.for_recipe()));
             *self.0.lock() = Some(znode);
         }
     }

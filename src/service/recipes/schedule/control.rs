@@ -170,7 +170,9 @@ impl ScheduleControl {
             let due = check_past(due, service.system_time())?;
             let data = encode_request(due);
             let pending = loop {
-                let created = service.txn(create(paths.rerun.clone(), data.clone()).into()).await;
+                let created = service
+                    .txn(Txn::new(create(paths.rerun.clone(), data.clone())).for_recipe())
+                    .await;
                 let Err(error) = created else { return Ok(()) };
                 if !matches!(error.op_cause(), Some(OpError::NodeExists { .. })) {
                     return Err(error);
@@ -233,7 +235,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
         }
         let mzxid = current.as_ref().map(|(_, stat)| stat.mzxid);
         let txn = Txn::all([put(path, command.clone(), current.is_some())]);
-        let txn = txn.guard(unchanged(path, mzxid));
+        let txn = txn.guard(unchanged(path, mzxid)).for_recipe();
 
         // This write overwrites the mtime of the previous command, which a leader may not have seen
         // yet. Save that time in `list`, the znode with the start and the end of each pause. If

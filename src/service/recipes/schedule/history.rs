@@ -14,6 +14,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    op::{Op, Txn},
     path::Path,
     service::{
         FailureCause, Term,
@@ -115,7 +116,7 @@ impl RunReport {
         let data = run.append_to(&mut runs.lock());
         // The list gets its own write, so that a quota that refuses it does not stop the schedule.
         // Dropping the result does not cancel the write.
-        drop(leadership.put(path, data));
+        drop(leadership.txn(Txn::new(Op::Put { path: path.clone(), data }).for_recipe()));
     }
 }
 

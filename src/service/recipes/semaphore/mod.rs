@@ -110,7 +110,10 @@ impl Writer {
             if stored.is_none_or(|(data, _)| data.is_empty()) {
                 definition.ensure_with(self.clone()).await?;
             }
-            self.modify(&definition.path, |old| Ok((semaphore.with_limit(old, limit)?, ()))).await?
+            self.modify_for_recipe(&definition.path, |old| {
+                Ok((semaphore.with_limit(old, limit)?, ()))
+            })
+            .await?
         })
     }
 }

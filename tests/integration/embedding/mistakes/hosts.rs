@@ -44,6 +44,7 @@ impl Hosts {
             let builder = Host::builder(config).simulated(clock.clone(), entropy(index));
             hosts.push(builder.open(MemoryStore::new()).unwrap());
         }
+        hosts[0].found();
         let probes = hosts.iter().map(Host::probes).collect();
         Self { hosts, route: Some, log, clock, micros, probes }
     }

@@ -59,7 +59,7 @@ fn index(id: NodeId) -> usize {
 
 /// Returns the configuration of one of `count` founders.
 fn config(index: usize, count: usize) -> ConfigBuilder {
-    Config::founding(ClusterId::named(CLUSTER), id(index), (0..count).map(id)).found_at_once(true)
+    Config::founding(ClusterId::named(CLUSTER), id(index), (0..count).map(id))
 }
 
 const CLUSTER: &str = "mistakes";

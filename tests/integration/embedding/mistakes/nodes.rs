@@ -41,7 +41,8 @@ impl Member {
     fn open(config: Config, store: MemoryStore) -> Self {
         let cluster = ClusterId::named(CLUSTER);
         let (log, restored) = StoreLog::open(store.clone(), cluster, config.id()).unwrap();
-        let node = Node::open(config, restored).unwrap();
+        let mut node = Node::open(config, restored).unwrap();
+        node.found();
         Self { node, outputs: Vec::new(), skips_writes: false, is_paused: false, log, store }
     }
 }

@@ -162,7 +162,7 @@ impl Leader<'_> {
             // `stored_last` is the time up to which the stored progress has passed all due times.
             // No later leader needs the pauses before it.
             pauses.remove_passed(self.stored_last);
-            let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some()));
+            let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some())).for_recipe();
             // If this fails, a successor converts the times again.
             drop(self.guard.term().txn(write.guard(unchanged(&paths.paused, Some(stat.mzxid)))));
         }

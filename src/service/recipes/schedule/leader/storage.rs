@@ -114,7 +114,7 @@ impl Leader<'_> {
         let exists = true;
         let write = put(&self.scheduler.paths.outcomes, data.clone(), exists);
         // If this fails, the next save writes the outcomes again.
-        drop(self.guard.term().txn(write.into()));
+        drop(self.guard.term().txn(Txn::new(write).for_recipe()));
         self.stored_outcomes = Some(data);
     }
 
@@ -155,7 +155,7 @@ impl Leader<'_> {
         // While this exists, the service warns if the cluster keeps the write waiting for too long.
         let _wait = self.scheduler.retrier.wait();
         let written = loop {
-            match self.guard.term().txn(txn.clone()).await {
+            match self.guard.term().txn(txn.clone().for_recipe()).await {
                 // Repeat the write without resigning. At a full disk, each successor would
                 // otherwise run the job again, and fail to record that too.
                 Err(error) if error.is_retryable() => self.retry(error).await?,

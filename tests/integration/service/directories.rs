@@ -1,0 +1,42 @@
+//! A member whose data directory changes its meaning, or is deleted, while it runs.
+
+use std::{env, fs, path::Path};
+
+use fixtures::cluster::patient;
+use quorate::Member;
+
+use super::fixture::{has_run_in_child, value, wait_until};
+
+fn start(data: &Path) -> Member {
+    let builder = Member::builder("orders").data(data).listen("127.0.0.1:0");
+    builder.founders(["127.0.0.1:0"]).found_at_once(true).configure(patient).start().unwrap()
+}
+
+#[test]
+fn a_relative_path_keeps_its_meaning() {
+    if has_run_in_child("service::directories::a_relative_path_keeps_its_meaning") {
+        return;
+    }
+    let [home, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::create_dir(elsewhere.path().join("data")).unwrap();
+    for run in 1..=2 {
+        env::set_current_dir(&home).unwrap();
+        let member = start("data".as_ref());
+        env::set_current_dir(&elsewhere).unwrap();
+        assert_eq!(member.counter("/starts").add(1).wait(), Ok(run));
+        member.stop().unwrap();
+    }
+    assert_eq!(fs::read_dir("data").unwrap().count(), 0);
+}
+
+#[cfg(unix)]
+#[test]
+fn no_write_is_acknowledged_after_the_directory_was_deleted() {
+    let data = tempfile::tempdir().unwrap();
+    let member = start(data.path());
+    member.put("/key", "first").wait().unwrap();
+    assert_eq!(member.get("/key").wait(), Ok(value("first")));
+    fs::remove_dir_all(data.path()).unwrap();
+    assert!(member.put("/key", "second").wait().is_err());
+    wait_until(|| member.health().alive.is_err());
+}
