@@ -1,5 +1,11 @@
-# The service of docs/service.md with Docker Compose. To keep the quorum, update one instance at a
-# time, and only with its permission:
+# The service of docs/service.md with Docker Compose. The first start:
+#
+#   umask 077
+#   for name in orders.secret client-secret admin.password; do openssl rand -hex 32 > $name; done
+#   docker compose up -d
+#   docker compose exec orders-0 quorate init --data /data
+#
+# To keep the quorum, update one instance at a time, and only with its permission:
 #
 #   docker compose exec orders-0 curl -sf -X POST http://127.0.0.1:8080/may_stop &&
 #       docker compose up -d --no-deps --wait orders-0
@@ -7,8 +13,6 @@ x-orders: &orders
   image: orders:1
   command: ["0.0.0.0:7001", /data, "orders-0:7001,orders-1:7001,orders-2:7001"]
   environment:
-    # After the first start, change this to "yes". Empty volumes then never start a second cluster.
-    NEVER_FOUND: "no"
     HTTP: "0.0.0.0:8000"
     PROBES: "127.0.0.1:8080"
     SECRET_FILE: /run/secrets/orders

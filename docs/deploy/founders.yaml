@@ -1,8 +1,10 @@
-# The founders of the service of docs/service.md, on Kubernetes. Create its secret first:
+# The founders of the service of docs/service.md, on Kubernetes. The first start:
 #
 #   umask 077
 #   for name in secret client-secret admin.password; do openssl rand -hex 32 > $name; done
 #   kubectl create secret generic orders --from-file={secret,client-secret,admin.password}
+#   kubectl apply -f founders.yaml
+#   kubectl exec orders-0 -- quorate init --data /data  # once that pod runs; it is not ready yet
 #
 # A change to this file restarts no pod. After you apply it, run `update-founders.sh orders`.
 apiVersion: v1
@@ -81,9 +83,6 @@ spec:
             - /data
             - orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001
           env:
-            # After the first start, change this to "yes". Empty volumes then never start a second
-            # cluster.
-            - { name: NEVER_FOUND, value: "no" }
             - { name: SECRET_FILE, value: /secret/secret }
             - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
             - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }

@@ -31,8 +31,6 @@ spec:
             - orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001
             - leave
           env:
-            # Learners are no founders, so they can have this from the first start.
-            - { name: NEVER_FOUND, value: "yes" }
             # For Builder::advertise. The source address is wrong behind a sidecar proxy or NAT.
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: ADVERTISE, value: "$(POD_IP):7001" } # with IPv6: "[$(POD_IP)]:7001"

@@ -50,7 +50,7 @@ cluster:
   # (docs/failures.md, "The price"). From 0 to 3600.
   outlastOutageSeconds: 60
 
-# The members authenticate each other with a secret, and no pod starts without it.
+# The secret authenticates and encrypts the connections of members. No pod starts without it.
 secret:
   # The name of the Secret. By default that of the other objects.
   name: ""
