@@ -31,6 +31,7 @@ for id in 1 2 3; do
         --peer "127.0.0.1:$((port + id))" --peers "$peers" &
     servers+=($!)
 done
+eventually bin/quorate init --data data-1
 eventually bin/quorate --connect "127.0.0.1:$((port + 1))" set /packaged yes
 [ "$(bin/quorate --connect "127.0.0.1:$((port + 3))" get /packaged)" = yes ]
 bin/quorate --connect "127.0.0.1:$((port + 2))" status | grep "3, of which 3 vote"

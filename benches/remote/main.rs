@@ -1,7 +1,8 @@
 //! Compares remote clients with the handles of a member, with one write in flight and with many.
 //! Also measures 10,000 clients that are connected to one member (`clients`), their failover when
 //! it is killed (`failover`), and the sessions of 1,000 clients while members restart (`restarts`).
-//! `stalled_reader` compares writes with and without a client that does not read its socket.
+//! `stalled_reader` compares writes with and without a client that does not read its socket, and
+//! `encryption` compares clusters with and without a secret.
 //!
 //! `cargo bench --bench remote -- [--quick] [--dir DIR] [--only SCENARIO,..]`
 
@@ -10,6 +11,7 @@
     reason = "a benchmark measures time and disks, runs processes"
 )]
 
+mod encryption;
 mod failover;
 mod many_clients;
 mod role;
@@ -50,7 +52,8 @@ struct Arguments {
 /// The kind of request that is repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Load {
-    Write,
+    /// A write of this many bytes.
+    Write(usize),
     LocalRead,
 }
 
@@ -91,7 +94,7 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
             "{:<12} {:>9} {:>8} {:>10} {:>9}",
             "scenario", "in flight", "client", "ops/s", "p50 us"
         );
-        for (name, load) in [("write", Load::Write), ("local_read", Load::LocalRead)] {
+        for (name, load) in [("write", Load::Write(VALUE_BYTES)), ("local_read", Load::LocalRead)] {
             for in_flight in if wants(name) { &[1, 512][..] } else { &[] } {
                 // Alternate between the two, so that background load affects both equally.
                 let mut best = [(0.0_f64, f64::MAX); 2];
@@ -107,6 +110,9 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
                 }
             }
         }
+    }
+    if wants("encryption") {
+        encryption::run(dir, time / 5)?;
     }
     if wants("stalled_reader") {
         stalled_reader::run(&dir.join("stalled"))?;
@@ -164,7 +170,7 @@ fn measured(
     for path in paths.iter().cycle() {
         let now = Instant::now();
         match load {
-            Load::Write => writes.push_back((now, session.set(path, vec![8; VALUE_BYTES], None))),
+            Load::Write(bytes) => writes.push_back((now, session.set(path, vec![8; bytes], None))),
             Load::LocalRead => reads.push_back((now, session.get(path, Consistency::Local))),
         }
         if writes.len() + reads.len() < in_flight {

@@ -211,6 +211,7 @@ fn our_command(
     command
         .args(["--id", &id.to_string(), "--client", &format!("127.0.0.1:{client}")])
         .args(["--peer", &format!("127.0.0.1:{peer}")])
+        .args(["--found-at-once", "yes"])
         .args(["--peers", &peers.collect::<Vec<_>>().join(","), "--data"])
         .arg(dir.join("data"));
     if let Some([certificate, key, authority]) = connection::files() {

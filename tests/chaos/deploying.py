@@ -9,6 +9,7 @@ from time import monotonic as now
 
 from common import Failure, require, stays, until
 from machine import MEMBER_PORT, PROBE_PORT, Machine
+from readme import readme_cluster
 from world import World
 
 # The preStop hook of the StatefulSet.
@@ -25,7 +26,6 @@ def first_start(world):
         listen = f"0.0.0.0:{MEMBER_PORT}"
         pod.spawn(world.program("service"), listen, pod.data, world.founder_list(), *arguments)
 
-    world.use_secret()
     world.create_cluster(learners=1)
     first, *others = world.founders
     for pod in others:
@@ -56,10 +56,10 @@ def complete_service(world: World) -> None:
     """The service of docs/service.md takes orders through an update and the loss of a founder."""
     tokens = [0]
 
-    def start_service(pod: Machine, *arguments: str, never_found: str = "yes") -> None:
+    def start_service(pod: Machine, *arguments: str) -> None:
         listen = f"0.0.0.0:{MEMBER_PORT}"
         command = [world.program("orders"), listen, pod.data, world.founder_list(), *arguments]
-        pod.spawn(*command, NEVER_FOUND=never_found)
+        pod.spawn(*command)
 
     def order(pod: Machine) -> None:
         pod.await_probe("/quorum")
@@ -68,12 +68,13 @@ def complete_service(world: World) -> None:
         tokens.append(int(subprocess.check_output([*pod.nsenter, *curl, "-X", "POST", url])))
         require(tokens[-1] > tokens[-2], f"the fencing tokens must grow: {tokens}")
 
-    world.use_secret()
     world.create_cluster(learners=1)
     [learner] = world.learners
     for pod in world.founders:
-        start_service(pod, never_found="no")
+        start_service(pod)
     start_service(learner, "leave")
+    world.founders[0].await_probe("/alive")
+    subprocess.run([world.program("quorate"), "init", "--data", world.founders[0].data], check=True)
     for pod in world.members:
         order(pod)
     for pod in world.founders:
@@ -197,7 +198,6 @@ def lost_quorum(world):
 
 def deploy(world, learners=0):
     """Starts the StatefulSet, and then a Deployment of learners."""
-    world.use_secret()
     world.start_cluster()
     for _ in range(learners):
         pod = world.add_learner()
@@ -268,6 +268,7 @@ def await_voters(world, seconds=30):
 
 
 SCENARIOS = [
+    readme_cluster,
     first_start,
     complete_service,
     rolling_update,

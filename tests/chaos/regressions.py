@@ -165,6 +165,8 @@ def slow_dns(world):
     world.dns.delay_seconds = 1
     servers = dict(enumerate(world.founders, start=1))
     peers = ",".join(f"{number}={it.host}:{MEMBER_PORT}" for number, it in servers.items())
+    servers[1].data.mkdir()
+    (servers[1].data / "initialize").touch()
     for number, machine in servers.items():
         machine.spawn(
             world.program("server"), "--id", number, "--data", machine.data, "--peers", peers,

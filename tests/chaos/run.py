@@ -16,7 +16,8 @@ Needs root, Linux, iproute2, nftables, util-linux, curl, a C compiler, vde-switc
 for latency, and the programs that this command builds:
 
     cargo build --profile checked --workspace --all-features \\
-        --example chaos_worker --example zookeeper_server --bin service
+        --example chaos_worker --example readme_cluster --example zookeeper_server \\
+        --bin service --bin quorate
 
 The scenario complete_service needs this one:
 
@@ -53,6 +54,8 @@ PROGRAMS = {
     "worker": "checked/examples/chaos_worker",
     "server": "checked/examples/zookeeper_server",
     "service": "checked/service",
+    "quorate": "checked/quorate",
+    "readme": "checked/examples/readme_cluster",
     "orders": "anchors/debug/examples/orders-founders",
 }
 TOOLS = {

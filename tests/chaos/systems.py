@@ -26,7 +26,9 @@ class ZooKeeper:
 
     def start(self, machine):
         founders = machine.world.founders
-        machine.data.mkdir(exist_ok=True)
+        if not machine.data.exists():
+            machine.data.mkdir()
+            (machine.data / "initialize").touch()
         (machine.data / "myid").write_text(str(founders.index(machine) + 1))
         lines = ["tickTime=2000", "initLimit=10", "syncLimit=5", f"dataDir={machine.data}",
                  "clientPort=2181", "admin.enableServer=false"]

@@ -11,7 +11,8 @@
 //! | `FILL_MIB` | the amount of data that `fill` writes |
 //! | `TTL_MS`, `RECLAIM` | for a member, `session_ttl` and `reclaim_session` |
 //! | `LEAVE` | if set, a member leaves the cluster when it stops |
-//! | `SECRET_FILE`, `PROBES` | for a member, as in `tests/programs/service` |
+//! | `SECRET_FILE` | the secret of the members, which is required |
+//! | `PROBES` | for a member, as in `tests/programs/service` |
 //!
 //! SIGTERM stops the worker, SIGUSR1 prints the values that the workload `append` has stored below
 //! `/list`, and SIGUSR2 stops the counters.
@@ -91,12 +92,14 @@ async fn run() -> Result<(), Box<dyn StdError>> {
     record!("start {id}");
 
     let logger = Logger::root(EventDrain, slog::o!());
+    let secret = ClusterSecret::from_file(env::var("SECRET_FILE")?)?;
     let (member, service) = if let [listen, data] = rest {
-        let member = start_member(founders, listen, data, logger)?;
+        let member = start_member(founders, listen, data, secret, logger)?;
         let service = member.service().clone();
         (Some(member), service)
     } else {
-        (None, Service::new(Client::connect(founders.split(',')).logger(logger).start()?))
+        let client = Client::connect(founders.split(',')).secret(secret).logger(logger);
+        (None, Service::new(client.start()?))
     };
     let worker = Worker { service: service.clone(), id, pace };
     let selected = env::var("WORKLOADS").ok();
@@ -134,6 +137,7 @@ fn start_member(
     founders: &str,
     listen: &str,
     data: &str,
+    secret: ClusterSecret,
     logger: Logger,
 ) -> Result<Arc<Member>, Box<dyn StdError>> {
     let mut builder = Member::builder("chaos").data(data).listen(listen).logger(logger);
@@ -144,10 +148,7 @@ fn start_member(
     if env::var_os("LEAVE").is_some() {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
-    if let Ok(file) = env::var("SECRET_FILE") {
-        builder = builder.secret(ClusterSecret::from_file(file)?);
-    }
-    let member = Arc::new(builder.founders(founders.split(',')).start()?);
+    let member = Arc::new(builder.secret(secret).founders(founders.split(',')).start()?);
     // The tests of the other safeguards need the worst operator, who asks at every start.
     member.found();
     if let Ok(address) = env::var("PROBES") {

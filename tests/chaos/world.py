@@ -66,6 +66,9 @@ class World:
         library = directory / "slow_disk.so"
         run("cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c"))
         self.environment = {"LD_PRELOAD": str(library), "PACE_MS": str(pace_ms)}
+        secret = directory / "secret"
+        secret.write_text(secrets.token_hex(32))
+        self.environment |= dict.fromkeys(["SECRET_FILE", "QUORATE_SECRET_FILE"], str(secret))
 
     def close(self):
         for machine in self.machines:
@@ -87,7 +90,7 @@ class World:
         return self.members + self.clients
 
     def program(self, name):
-        """Returns the path of the `worker`, `server`, `service` or `orders` binary."""
+        """Returns the path of a program that run.py lists."""
         path = self._programs[name]
         require(os.access(path, os.X_OK), f"{path} is missing: build it, or pass --{name}")
         return path
@@ -115,12 +118,6 @@ class World:
         for machine in self.active:
             machine.start()
         self.await_recovery("the first start")
-
-    def use_secret(self):
-        """Gives a cluster secret to all members that start from now on."""
-        file = self.directory / "secret"
-        file.write_text(secrets.token_hex(32))
-        self.environment["SECRET_FILE"] = str(file)
 
     def founder_list(self):
         hosts = (it.host if self.uses_dns else it.ip for it in self.founders)

@@ -88,6 +88,8 @@ case ${1:-} in
 start)
     mkdir -p "$INTEROP_DIR"
     echo "$2" >"$INTEROP_DIR/members"
+    mkdir -p "$INTEROP_DIR/data-1"
+    touch "$INTEROP_DIR/data-1/initialize"
     for id in $(seq "$2"); do begin "$id"; done
     ;;
 begin) [ -f "$INTEROP_DIR/pid-$2" ] || begin "$2" ;;

@@ -68,6 +68,8 @@ class Ensemble:
         data.mkdir(parents=True)
         roles = dict.fromkeys(FOUNDERS, "participant") | {number: role}
         (data / "myid").write_text(str(number))
+        if number in FOUNDERS:
+            (data / "initialize").touch()
         (data / "servers").write_text("".join(line(*server) + "\n" for server in roles.items()))
         config = data / "zoo.cfg"
         config.write_text(f"{SETTINGS}dataDir={data}\ndynamicConfigFile={data}/servers\n")

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# tools/import from Debian's ZooKeeper into running members: import.sh HOSTS.
+# `quorate import` from Debian's ZooKeeper into running members: import.sh HOSTS.
 # The first import is cut off, the second goes on, and the third takes over what has changed since.
 set -euo pipefail
 cd "$(dirname "$0")"
-: "${INTEROP_DIR:?a folder of this run}" "${INTEROP_IMPORT:?the importer}" "${INTEROP_PYTHON:?}"
+: "${INTEROP_DIR:?a folder of this run}" "${INTEROP_SERVER:?the command line}" "${INTEROP_PYTHON:?}"
 port=$((${INTEROP_PORT:-25300} + 90))
 folder=$INTEROP_DIR/zookeeper
 mkdir -p "$folder"
@@ -26,7 +26,7 @@ grep -q ready "$folder/filled" || { echo "FAILED import: ZooKeeper was not fille
 client=import
 . ./check.sh
 import() {
-    said=$(timeout "$1" "$INTEROP_IMPORT" --from "127.0.0.1:$port" --to "$2" --window 64 \
+    said=$(timeout "$1" "$INTEROP_SERVER" import --from "127.0.0.1:$port" --to "$2" --window 64 \
         --user super --password-file <(echo test) 2>&1) || said+=" (status $?)"
 }
 

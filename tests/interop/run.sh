@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Clients of ZooKeeper that nobody here wrote, against one member and against three:
-# kazoo and Curator with their recipes, Apache's C client, zkCli.sh; and tools/import from Debian's
+# kazoo and Curator with their recipes, Apache's C client, zkCli.sh; and an import from Debian's
 # ZooKeeper. All but the C client, which Debian builds without TLS, also run over TLS.
 #   tests/interop/run.sh
 # Env: INTEROP_PYTHON   a Python that has kazoo (python3)
@@ -32,9 +32,9 @@ done
 
 profile=${INTEROP_PROFILE:-checked}
 options=("${everything[@]}" --profile "$profile")
-cargo build "${options[@]}" --example import --bin quorate
+cargo build "${options[@]}" --bin quorate
 built=$(realpath "$output")/${profile/#dev/debug}
-export INTEROP_SERVER=$built/quorate INTEROP_IMPORT=$built/examples/import
+export INTEROP_SERVER=$built/quorate
 INTEROP_DIR=$(mktemp -d)
 export INTEROP_DIR
 results=$INTEROP_DIR/results

@@ -4,6 +4,8 @@ roll_members.py OLD_RULES NEW_RULES OLD_DIR NEW_DIR, with the arguments of roll_
 upgrades the members again, and finishes the upgrade. Ends with 0 if each write that was acknowledged took effect once
 and in order, no lock had two holders, a member that is rolled back too late refuses to run and can be upgraded again,
 and all members have the same state in the end.
+
+It then repeats that for a cluster without a secret, which gets one in two rolling updates, as the changelog says.
 """
 import re
 import socket
@@ -29,10 +31,10 @@ def addresses():
 class Member:
     """One process; `ask` waits for the answer to a line."""
 
-    def __init__(self, build, number, places, folder, stderr=None):
+    def __init__(self, build, number, places, folder, security, stderr=None):
         peers = ",".join(f"{n}={place}" for n, place in enumerate(places, 1))
         options = ["--id", str(number), "--listen", places[number - 1], "--peers", peers]
-        options += ["--data", f"{folder}/{number}", "--secret-file", f"{folder}/secret"]
+        options += ["--data", f"{folder}/{number}", *security]
         command = [f"{build}/examples/member", *options]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr, text=True)
         self.answers, self.last, self.changed = {}, 0, threading.Condition()
@@ -103,22 +105,28 @@ def check(member, done):
         raise SystemExit("two held one lock, or a token went back")
 
 
-def main(old_rules: str, new_rules: str, old: str, new: str, folder: str) -> None:
+def main(old_rules: str, new_rules: str, old: str, new: str, folder: str, has_secret: bool) -> None:
     places = addresses()
     with open(f"{folder}/secret", "w") as file:
         file.write("the secret of the members")
-    members = {n: Member(old, n, places, folder) for n in (1, 2, 3)}
+    secret = ["--secret-file", f"{folder}/secret"]
+    before = secret if has_secret else []
+    during = secret if has_secret else [*secret, "--accept-unproven", "yes"]
+    rolls = [(new, "upgraded", during), (old, "restored", before), (new, "final", during)]
+    if not has_secret:
+        rolls.append((new, "secured", secret))
+    members = {n: Member(old, n, places, folder, before) for n in (1, 2, 3)}
     done = []
     try:
         members[1].until_ok("create /log x")
-        command = Command(new, places, "--secret-file", f"{folder}/secret")
-        for build, name in ((new, "upgraded"), (old, "restored"), (new, "final")):
+        for build, name, security in rolls:
+            command = Command(new, places, *(secret if security == secret else []))
             for number in (1, 2, 3):
                 others = [members[n] for n in members if n != number]
                 with ThreadPoolExecutor(len(others)) as pool:
                     workers = [pool.submit(work, other, f"{name}{number}{n}", 15) for n, other in enumerate(others)]
                     members[number].stop()
-                    members[number] = Member(build, number, places, folder)
+                    members[number] = Member(build, number, places, folder, security)
                     for worker in workers:
                         done += worker.result()
                 done += work(members[number], f"{name}{number}own", 3)
@@ -130,12 +138,12 @@ def main(old_rules: str, new_rules: str, old: str, new: str, folder: str) -> Non
         done += work(members[3], "finished", 3)
         if new_rules != old_rules:
             members[3].stop()
-            members[3] = Member(old, 3, places, folder, stderr=subprocess.PIPE)
+            members[3] = Member(old, 3, places, folder, secret, stderr=subprocess.PIPE)
             code = members[3].process.wait(PATIENCE)
             error = members[3].process.stderr.read()
             if code == 0 or new_rules not in error:
                 raise SystemExit(f"a late rollback was not refused for the rules: {code}: {error}")
-            members[3] = Member(new, 3, places, folder)
+            members[3] = Member(new, 3, places, folder, secret)
             done += work(members[3], "returned", 3)
         check(members[3], done)
         print(f"the upgrade to {new_rules} is finished; {len(done)} writes", flush=True)
@@ -152,5 +160,6 @@ def main(old_rules: str, new_rules: str, old: str, new: str, folder: str) -> Non
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as data:
-        main(*sys.argv[1:], folder=data)
+    for has_secret in True, False:
+        with tempfile.TemporaryDirectory() as data:
+            main(*sys.argv[1:], folder=data, has_secret=has_secret)

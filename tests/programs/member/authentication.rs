@@ -11,6 +11,7 @@ use crate::Failure;
 pub(crate) fn options(given: &BTreeMap<&str, &str>) -> Result<TcpOptions, Failure> {
     let mut options = TcpOptions::default();
     options.secret = given.get("--secret-file").map(ClusterSecret::from_file).transpose()?;
+    options.accept_unproven = given.get("--accept-unproven") == Some(&"yes");
     #[cfg(feature = "tls")]
     {
         let files = ["--certificate", "--key", "--authorities"].map(|it| given.get(it));

@@ -157,4 +157,5 @@ fn answer(id: &str, result: Result<String, Failure>) {
 const TTL: Duration = Duration::from_secs(2);
 const OPENING: &str = "the session is being opened; is a majority of the cluster up?";
 const USAGE: &str = "member --id N --listen HOST:PORT --peers 1=HOST:PORT,2=.. --data DIR \
-    [--secret-file FILE] [--certificate FILE --key FILE --authorities FILE]";
+    [--secret-file FILE [--accept-unproven yes]] \
+    [--certificate FILE --key FILE --authorities FILE]";
