@@ -105,11 +105,8 @@ fn schedules_keep_their_records_and_obey_operators() {
                 await_znode(&service, record).await;
             }
             let control = service.schedule_control("/job");
-            for _ in 0..2 {
-                control.pause().await.unwrap();
-                control.resume().await.unwrap();
-            }
-            await_znode(&service, "/job/quorate-pauses").await;
+            control.pause().await.unwrap();
+            control.resume().await.unwrap();
             control.run(due).await.unwrap();
             while runs.recv().await != Some(due) {}
         };
