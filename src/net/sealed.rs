@@ -73,7 +73,7 @@ impl Sealed {
         let result = stream.read(&mut self.received[start..]);
         let count = *result.as_ref().unwrap_or(&0);
         self.received.truncate(start + count);
-        self.read_bytes = if count >= READ_BYTES_MIN { BATCH_BYTES } else { READ_BYTES_MIN };
+        self.read_bytes = (4 * count).clamp(READ_BYTES_MIN, BATCH_BYTES);
         if count == 0 {
             self.received.shrink_to_fit();
         }
@@ -91,11 +91,20 @@ impl Sealed {
         if !self.unsent.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let mut taken = 0;
-        for part in slices.iter().flat_map(|slice| slice.chunks(RECORD_BYTES_MAX)) {
-            if self.unsent.len() >= BATCH_BYTES {
+        let parts = slices.iter().flat_map(|slice| slice.chunks(RECORD_BYTES_MAX));
+        // The size is known in advance, so that the buffer need not be moved while it grows.
+        let mut size = 0;
+        let mut count = 0;
+        for part in parts.clone() {
+            size += PREFIX_BYTES + part.len() + TAG_BYTES;
+            count += 1;
+            if size >= BATCH_BYTES {
                 break;
             }
+        }
+        self.unsent.reserve_exact(size);
+        let mut taken = 0;
+        for part in parts.take(count) {
             self.seal(part)?;
             taken += part.len();
         }
