@@ -32,7 +32,7 @@ done
 
 profile=${INTEROP_PROFILE:-checked}
 options=("${everything[@]}" --profile "$profile")
-cargo build "${options[@]}" --bin quorate
+cargo build "${options[@]}" --example quickstart --bin quorate
 built=$(realpath "$output")/${profile/#dev/debug}
 export INTEROP_SERVER=$built/quorate
 INTEROP_DIR=$(mktemp -d)
