@@ -59,6 +59,7 @@ class Cluster:
         self.members = {}
         self.processes = []
         self.counts = []
+        self.other_lines = []
         self.password = f"{self.data.name}/password"
         with open(self.password, "w") as file:
             file.write("the password of the superuser")
@@ -87,23 +88,25 @@ class Cluster:
         self.processes.append(process)
         return process
 
-    def start(self, index, build, **options):
+    def start(self, index, build):
         command = [f"{build}/service", self.addresses[index], f"{self.data.name}/{index}", ",".join(self.addresses)]
         environment = {**os.environ, "PROBES": self.probes[index], "ADMIN_PASSWORD_FILE": self.password}
         environment.pop("SECRET_FILE", None)
-        self.members[index] = self.spawn(command, env=environment, **options)
+        self.members[index] = self.spawn(command, env=environment)
         threading.Thread(target=self.read_counts, args=(self.members[index],), daemon=True).start()
 
     def read_counts(self, process):
         for line in process.stdout:
             if line.startswith("counted "):
                 self.counts.append(int(line.split()[1]))
+            else:
+                self.other_lines.append(line)
 
-    def replace(self, index, build, **options):
+    def replace(self, index, build):
         self.members[index].terminate()
         if self.members[index].wait(TIMEOUT) != 0:
             raise SystemExit(f"member {index} did not stop cleanly")
-        self.start(index, build, **options)
+        self.start(index, build)
 
     def fail_over(self, index, build):
         """Kills a member, checks that the others serve a client, and starts it again."""
@@ -181,12 +184,12 @@ def finish(cluster: Cluster, old_rules: str, new_rules: str, old: str, new: str)
 
     member = commands[last].result("status")["member"]
     if has_new_rules:
-        cluster.replace(last, old, stderr=subprocess.PIPE)
-        code = cluster.members[last].wait(TIMEOUT)
-        error = cluster.members[last].stderr.read()
-        if code == 0 or new_rules not in error:
-            raise SystemExit(f"a late rollback was not refused for the rules: {code}: {error}")
-        print(f"a late rollback is refused: {error.strip()}", flush=True)
+        cluster.replace(last, old)
+        # The program keeps running, and prints why its member has stopped.
+        remedy = f"start this member with release {new_rules}"
+        wait_until("the refusal of a late rollback", lambda: any(remedy in line for line in cluster.other_lines))
+        cluster.members[last].kill()
+        cluster.members[last].wait()
         cluster.start(last, new)
     else:
         cluster.replace(last, old)
