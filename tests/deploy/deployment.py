@@ -181,12 +181,13 @@ class Deployment:
             self.origins.append(founded)
         self.history().check(self.origins)
 
-        # This is written once for each tree, so it shows whether a cluster has kept the data.
+        # This is written once for each tree, so it shows whether a cluster has kept the data. It
+        # is empty, because the guide's service lists no subtree for values.
         pod = self.pods()[0]
         markers = [name for name in self.ask(pod, "ls", "/").split() if "marker" in name]
         assert bool(markers) == (founded != "empty"), f"the tree has the markers {markers}"
         if not markers:
-            self.ask(pod, "set", "/marker", "yes")
+            self.ask(pod, "set", "/marker", "")
 
     def expect_no_warning(self) -> None:
         self.unexpected_warnings.update(self.warnings())

@@ -70,7 +70,7 @@ def example_chart(service: Deployment) -> None:
         await_jobs(service)
 
     install(1)
-    service.ask(service.pods()[0], "set", "/example", "kept")
+    service.ask(service.pods()[0], "set", "/example", "")
     with no_failed_request(service):
         service.set_value("podAnnotations", {"revision": "2"})
         install(1)
@@ -79,7 +79,7 @@ def example_chart(service: Deployment) -> None:
         install(2)
     [pod, _] = service.pods()
     assert pod.address.endswith(":9001"), pod.address
-    assert service.ask(pod, "get", "/example").strip() == "kept"
+    assert "example" in service.ask(pod, "ls", "/"), "the updates have lost the tree"
     assert service.record(), "the Lease has no record"
     service.expect_no_warning()
 
