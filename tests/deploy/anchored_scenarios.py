@@ -244,7 +244,7 @@ def uninterrupted(service: Deployment) -> Iterator[None]:
 
 
 @contextmanager
-def no_failed_request(service: Deployment) -> Iterator[None]:
+def no_failed_request(service: Deployment, replaces_pods: bool = True) -> Iterator[None]:
     """Checks that every request succeeds, also at the pods that the block terminates."""
     traffic = service.traffic
 
@@ -261,7 +261,7 @@ def no_failed_request(service: Deployment) -> Iterator[None]:
     yield
     await_responses()
     assert not traffic.failures(), f"requests have failed: {traffic.failures()}"
-    assert traffic.late_answers, "no request has reached a terminating pod"
+    assert traffic.late_answers or not replaces_pods, "no request has reached a terminating pod"
     service.figures.append(f"{traffic.late_answers} prices from terminating pods")
 
 

@@ -24,7 +24,7 @@ def upgrade_of_chart(service: Deployment, uses_helm: bool, lease: str = "") -> N
 
     service.chart = CHART
     # The chart alone need not replace the pods.
-    with no_failed_request(service):
+    with no_failed_request(service, replaces_pods=False):
         deploy(3)
         service.settle()
     rules = service.status(service.raft_leader())["release"]
