@@ -118,10 +118,10 @@ pub struct TxnRecord {
     /// Since release 0.6: each create also creates its missing parents, as containers.
     #[prost(bool, tag = "10")]
     pub creates_parents: bool,
-    /// Since release 0.10, only in the log: setting a value or an ACL fails unless the znode is
-    /// ephemeral.
-    #[prost(bool, tag = "11")]
-    pub sets_only_ephemerals: bool,
+    /// Since release 0.10, only in the log: the positions, in ascending order, of the operations that
+    /// fail unless the znode whose value or ACL they set is ephemeral. The second branch comes last.
+    #[prost(uint64, repeated, tag = "11")]
+    pub ephemeral_steps: ::prost::alloc::vec::Vec<u64>,
     /// Since release 0.10, only in a remote client's request: it is not that of a recipe.
     #[prost(bool, tag = "12")]
     pub is_of_application: bool,

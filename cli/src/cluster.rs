@@ -29,7 +29,9 @@ pub(crate) struct Cluster {
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
     pub(crate) certificate: Option<PathBuf>,
     /// Private key for --certificate, in PEM format
+    // The parser would print a key that is passed in place of its file, as an unknown option.
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_KEY")]
+    #[arg(allow_hyphen_values = true)]
     key: Option<PathBuf>,
     /// Trusted CA certificates, in PEM format; a client also requires --certificate
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITIES")]
@@ -145,7 +147,9 @@ impl Cluster {
 pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
     // A command may start one client for each member, and reads the file for each.
     static WARNED: Once = Once::new();
-    let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
+    // The argument may be the password itself.
+    let name = if file.exists() { file } else { Path::new("the password file (name not shown)") };
+    let bytes = input::read_small(file).map_err(|error| Failure::in_file(name, error))?;
     let text =
         String::from_utf8(bytes).map_err(|_| Failure::in_file(file, "must be UTF-8 text"))?;
     let password = text.trim_end_matches(['\r', '\n']);

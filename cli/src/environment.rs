@@ -4,14 +4,16 @@ use std::{env, mem};
 
 use clap::{Arg, Command};
 
-/// Makes `command` and its subcommands treat empty variables as unset, where that is safe.
+/// Makes `command` and its subcommands treat empty variables as unset, where that is safe. The help
+/// omits the values of variables, because a secret may be set in place of its file.
 pub(crate) fn ignore_empty(command: Command) -> Command {
-    let mut command =
-        command.mut_args(
-            |argument| {
-                if counts_as_unset(&argument) { argument.env(None) } else { argument }
-            },
-        );
+    let mut command = command.mut_args(|argument| {
+        if counts_as_unset(&argument) {
+            return argument.env(None);
+        }
+        let has_value = argument.get_env().is_some() && argument.get_action().takes_values();
+        argument.hide_env_values(has_value)
+    });
     for subcommand in command.get_subcommands_mut() {
         *subcommand = ignore_empty(mem::take(subcommand));
     }

@@ -39,7 +39,10 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
             Ok(LineContent::KVPair(name, value)) => {
                 let value = value.trim();
                 let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-                found.push((name.trim().to_owned(), quoted.unwrap_or(value).to_owned()));
+                found.push((
+                    name_to_show(name.trim(), value).to_owned(),
+                    quoted.unwrap_or(value).to_owned(),
+                ));
             }
             Ok(LineContent::Comment(_)) => {}
             // Unlike Java, the parser interprets escapes in comments, and fails on an invalid one.
@@ -48,6 +51,14 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
         }
     }
     Ok(found)
+}
+
+/// Returns `name`, unless the line looks like a secret, which a message about an unknown name would
+/// show. The padding of Base64 is parsed as a separator and a value.
+fn name_to_show<'a>(name: &'a str, value: &str) -> &'a str {
+    let is_one_word = value.trim_matches('=').is_empty() && !name.contains(['.', '-']);
+    let is_random = name.len() >= 16 && name.contains(|letter: char| letter.is_ascii_digit());
+    if is_one_word && is_random { "(not shown: it looks like a secret)" } else { name }
 }
 
 #[cfg(test)]

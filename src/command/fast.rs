@@ -31,15 +31,12 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
     };
-    if txn.sets_only_ephemerals() {
-        return None;
-    }
     let fence = match txn.guards() {
         [] => None,
         [Guard { path, check: Check::Czxid(czxid) }] => Some((path.as_str(), czxid.as_u64())),
         _ => return None,
     };
-    let TxnBody::One(step) = txn.body() else {
+    let TxnBody::One(step @ Step { needs_ephemeral: false, .. }) = txn.body() else {
         return None;
     };
     // Each operation's protobuf message has a path, perhaps data, and then up to two varint fields,
@@ -247,7 +244,11 @@ fn step(proto: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         };
         let null = data.is_none();
         let data = proto.slice_ref(data.unwrap_or_default());
-        return Some(Step { op: Op::Create { path, data, mode, acl }, null });
+        return Some(Step {
+            op: Op::Create { path, data, mode, acl },
+            null,
+            needs_ephemeral: false,
+        });
     }
     if let Some(set) = txn.bytes(TXN_SET) {
         let mut fields = Fields::new(set);
@@ -258,7 +259,7 @@ fn step(proto: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         let path = Path::from_bytes(path).ok()?;
         let null = data.is_none();
         let data = proto.slice_ref(data.unwrap_or_default());
-        return Some(Step { op: Op::Set { path, data, version }, null });
+        return Some(Step { op: Op::Set { path, data, version }, null, needs_ephemeral: false });
     }
     if let Some(put) = txn.bytes(TXN_PUT) {
         let mut fields = Fields::new(put);
@@ -436,7 +437,8 @@ mod tests {
         let txns = ops.into_iter().flat_map(|op| {
             let null =
                 matches!(&op, Op::Set { data, .. } | Op::Create { data, .. } if data.is_empty());
-            let null = null.then(|| TxnBody::One(Step { op: op.clone(), null: true }));
+            let null = null
+                .then(|| TxnBody::One(Step { op: op.clone(), null: true, needs_ephemeral: false }));
             let plain = [Txn::new(op)].into_iter().chain(null.map(Txn::with_body));
             let fenced = |txn: &Txn, path: &str, czxid| {
                 let check = Check::Czxid(Zxid::new(czxid));

@@ -46,12 +46,13 @@ pub(crate) fn txn_to_proto(txn: &Txn) -> proto::TxnRecord {
             otherwise: otherwise.as_deref().map(steps_to_bytes),
         }),
     };
+    let flagged = (0..).zip(txn.steps()).filter(|(_, step)| step.needs_ephemeral);
     proto::TxnRecord {
         guards: guards.freeze(),
         op: Some(op),
         zookeeper: txn.is_for_zookeeper(),
         creates_parents: txn.creates_parents(),
-        sets_only_ephemerals: txn.sets_only_ephemerals(),
+        ephemeral_steps: flagged.map(|(position, _)| position).collect(),
         is_of_application: false,
     }
 }
@@ -86,9 +87,14 @@ pub(crate) fn txn_from_proto(proto: Option<proto::TxnRecord>) -> Result<Txn, Com
             TxnBody::Many { then, otherwise: otherwise.transpose()? }
         }
     };
-    let mut txn = Txn::with_body(body)
-        .with_parents(proto.creates_parents)
-        .setting_only_ephemerals(proto.sets_only_ephemerals);
+    let mut txn = Txn::with_body(body).with_parents(proto.creates_parents);
+    let mut flagged = proto.ephemeral_steps.into_iter().peekable();
+    for (position, step) in (0..).zip(txn.steps_mut()) {
+        step.needs_ephemeral = flagged.next_if_eq(&position).is_some();
+    }
+    if flagged.next().is_some() {
+        return Err(CommandError::Field("ephemeral_steps"));
+    }
     if proto.zookeeper {
         txn = txn.for_zookeeper();
     }
@@ -301,13 +307,17 @@ fn create(proto: proto::CreateRecord) -> Result<Step, CommandError> {
     };
     let null = proto.data.is_none();
     let data = proto.data.unwrap_or_default();
-    Ok(Step { op: Op::Create { path, data, mode, acl }, null })
+    Ok(Step { op: Op::Create { path, data, mode, acl }, null, needs_ephemeral: false })
 }
 
 fn set(proto: proto::SetRecord) -> Result<Step, CommandError> {
     let null = proto.data.is_none();
     let data = proto.data.unwrap_or_default();
-    Ok(Step { op: Op::Set { path: path(&proto.path)?, data, version: proto.version }, null })
+    Ok(Step {
+        op: Op::Set { path: path(&proto.path)?, data, version: proto.version },
+        null,
+        needs_ephemeral: false,
+    })
 }
 
 /// Returns the code of a mode in protobuf messages. Its TTL or its lease is a separate field.

@@ -64,7 +64,7 @@ impl Fingerprint {
             // rules in force. A retry after an upgrade may thus differ from its original.
             let proto = TxnRecord {
                 creates_parents: false,
-                sets_only_ephemerals: false,
+                ephemeral_steps: Vec::new(),
                 ..txn_to_proto(txn)
             };
             let mut hash = Hash::new(Kind::EncodedTxn);

@@ -22,7 +22,7 @@ use crate::{
     },
     op::{
         Acl, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName, List,
-        Op, OpError, Outcome, Persistence, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
+        Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
     },
     path::{Path, PathPrefix},
     time::as_micros,
@@ -133,8 +133,6 @@ struct Run<'a> {
     zookeeper: bool,
     /// Whether each create first creates its missing parents, as containers. Recipes ask for that.
     creates_parents: bool,
-    /// Whether setting a value or an ACL fails unless the znode is ephemeral.
-    sets_only_ephemerals: bool,
     /// The zxid and the times that all changes of the transaction get.
     at: Stamp,
     /// Znodes that the remaining operations may remove as subtrees or ranges, count for a new quota
@@ -170,7 +168,6 @@ impl<'a> Run<'a> {
             actor,
             zookeeper: txn.is_for_zookeeper(),
             creates_parents,
-            sets_only_ephemerals: txn.sets_only_ephemerals(),
             at,
             nodes_left,
             parent_path_bytes: 0,
@@ -229,8 +226,7 @@ impl<'a> Run<'a> {
                 self.create(path, data, *mode, acl.as_ref(), creation)
             }
             Op::Set { path, .. } | Op::SetAcl { path, .. }
-                if self.sets_only_ephemerals
-                    && step.op.persistence() != Persistence::None
+                if step.needs_ephemeral
                     && state.tree.get(path.as_str()).is_some_and(|znode| znode.owner.is_none()) =>
             {
                 Err(OpError::NotRebuildable { path: path.clone() })

@@ -3,7 +3,7 @@
 //! A cluster with an anchor can lose its tree, so it refuses such operations outside the subtrees
 //! that the application can rebuild (docs/design/anchor.md, "What may be stored").
 
-use super::{Acl, CreateMode, Grant, Op, Principal, Rights};
+use super::{Acl, Grant, Op, Principal, Rights};
 
 /// Where an operation stores a value, an ACL or a quota that its author expects to find again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,13 +22,14 @@ pub(crate) const NOT_REBUILDABLE: &str = "a cluster with an anchor can lose its 
     data that must last, use founders with disks";
 
 impl Op {
-    pub(crate) fn persistence(&self) -> Persistence<'_> {
+    pub(crate) fn persistence(&self, is_for_zookeeper: bool) -> Persistence<'_> {
         let at = |path, stores| if stores { Persistence::At(path) } else { Persistence::None };
         match self {
             Self::Create { mode, .. } if mode.is_ephemeral() => Persistence::None,
             Self::Create { path, data, mode, acl } => {
-                // A container's ACL ends with its last child anyway. Curator's locks create those.
-                let protects = *mode != CreateMode::Container && acl.as_ref().is_some_and(protects);
+                // ZooKeeper's clients give their default ACL to the empty parents of their locks,
+                // and do so again in a new cluster.
+                let protects = !is_for_zookeeper && acl.as_ref().is_some_and(protects);
                 let path = if mode.is_sequential() { path.parent_str() } else { path.as_str() };
                 at(path, protects || !data.is_empty())
             }

@@ -181,9 +181,6 @@ pub struct Txn {
     creates_parents: bool,
     /// See [`for_recipe`](Self::for_recipe). It is not part of the log.
     is_for_recipe: bool,
-    /// Whether setting a value or an ACL fails unless the znode is ephemeral. The member that
-    /// submits the transaction decides that.
-    sets_only_ephemerals: bool,
 }
 
 /// The operations of a transaction.
@@ -195,12 +192,15 @@ pub(crate) enum TxnBody {
     Many { then: Vec<Step>, otherwise: Option<Vec<Step>> },
 }
 
-/// An operation, with a flag that only ZooKeeper clients set.
+/// An operation, with the flags that the public API lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
     pub(crate) op: Op,
     /// Whether the data of a create or set is null rather than empty.
     pub(crate) null: bool,
+    /// Whether setting a value or an ACL fails unless the znode is ephemeral. The member that
+    /// submits the transaction decides that.
+    pub(crate) needs_ephemeral: bool,
 }
 
 impl Step {
@@ -212,7 +212,7 @@ impl Step {
 
 impl From<Op> for Step {
     fn from(op: Op) -> Self {
-        Self { op, null: false }
+        Self { op, null: false, needs_ephemeral: false }
     }
 }
 
@@ -301,11 +301,24 @@ impl Txn {
 
     /// Returns all operations, with those of the second branch last.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.steps().map(|step| &step.op)
+    }
+
+    /// Returns the steps in the order of [`ops`](Self::ops).
+    pub(crate) fn steps(&self) -> impl Iterator<Item = &Step> {
         let (then, otherwise) = match &self.body {
             TxnBody::One(step) => (std::slice::from_ref(step), &[][..]),
             TxnBody::Many { then, otherwise } => (&then[..], otherwise.as_deref().unwrap_or(&[])),
         };
-        then.iter().chain(otherwise).map(|step| &step.op)
+        then.iter().chain(otherwise)
+    }
+
+    pub(crate) fn steps_mut(&mut self) -> impl Iterator<Item = &mut Step> {
+        let (then, otherwise) = match &mut self.body {
+            TxnBody::One(step) => (std::slice::from_mut(step), None),
+            TxnBody::Many { then, otherwise } => (&mut then[..], otherwise.as_mut()),
+        };
+        then.iter_mut().chain(otherwise.into_iter().flatten())
     }
 
     /// Creates a transaction without guards.
@@ -317,7 +330,6 @@ impl Txn {
             internal: false,
             creates_parents: false,
             is_for_recipe: false,
-            sets_only_ephemerals: false,
         }
     }
 
@@ -343,14 +355,6 @@ impl Txn {
     /// Returns whether the data is the application's, which neither a recipe nor a member restores.
     pub(crate) fn is_of_application(&self) -> bool {
         !self.is_for_recipe && !self.internal
-    }
-
-    pub(crate) fn setting_only_ephemerals(self, sets_only_ephemerals: bool) -> Self {
-        Self { sets_only_ephemerals, ..self }
-    }
-
-    pub(crate) fn sets_only_ephemerals(&self) -> bool {
-        self.sets_only_ephemerals
     }
 
     /// Returns whether the transaction sets the data at `target`, and reads or does nothing else.

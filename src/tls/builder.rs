@@ -8,7 +8,6 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{Certificates, TlsError, files::PemFiles};
-use crate::wal::{Fs as _, OsFs};
 
 /// A builder for [`Certificates`] that restricts protocol versions or cipher suites.
 ///
@@ -82,10 +81,11 @@ impl CertificatesBuilder {
     /// Fails like [`Certificates::from_files`], and with [`TlsError::NoCipherSuite`] if the
     /// restrictions leave no cipher suite.
     pub fn load(mut self) -> Result<Certificates, TlsError> {
-        // A reload must find the same files, whatever the working directory becomes.
+        // A reload must find the same files, whatever the working directory becomes. Links are kept,
+        // because Kubernetes replaces a certificate by changing one.
         for path in [&mut self.certificate, &mut self.key].into_iter().chain(&mut self.authorities)
         {
-            *path = OsFs.absolute(path);
+            *path = std::path::absolute(&*path).unwrap_or_else(|_| path.clone());
         }
         // The files are remembered, so that they can be reloaded when they change.
         let files = PemFiles::new(self);

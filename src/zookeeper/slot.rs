@@ -261,7 +261,11 @@ fn steps_of(
             let data = packet.slice_ref(data.unwrap_or_default());
             with_quota_step(
                 quota,
-                Step { op: Op::Set { path, data, version: version_of(*version) }, null },
+                Step {
+                    op: Op::Set { path, data, version: version_of(*version) },
+                    null,
+                    needs_ephemeral: false,
+                },
             )
         }
         Request::SetAcl(SetAclRequest { path, acl, version }) => {
@@ -300,7 +304,11 @@ fn create(
     }
     let acl = acl_of(&request.acl, who).ok_or(ErrorCode::InvalidAcl)?;
     let data = packet.slice_ref(request.data.unwrap_or_default());
-    Ok(Step { op: Op::Create { path, data, mode, acl: Some(acl) }, null: request.data.is_none() })
+    Ok(Step {
+        op: Op::Create { path, data, mode, acl: Some(acl) },
+        null: request.data.is_none(),
+        needs_ephemeral: false,
+    })
 }
 
 /// Returns the create mode, or `None` if the flags and the TTL are invalid or inconsistent.

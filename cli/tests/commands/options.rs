@@ -71,3 +71,27 @@ fn an_empty_variable_never_turns_a_protection_off() {
         assert_exit(&output.expect("it runs"), 2, &format!("{name} is empty"));
     }
 }
+
+#[test]
+fn a_secret_that_is_passed_in_place_of_its_file_is_not_printed() {
+    const SECRET: &str = "c2VjcmV0MTIzNDU2Nzg5MGFiY2RlZg";
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret").display().to_string();
+    std::fs::write(&file, format!("{SECRET}==\n")).unwrap();
+    let key = format!("-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----");
+    for arguments in [
+        &["status", "--user", "ann", "--password-file", SECRET][..],
+        &["status", "--config", &file],
+        &["status", "--certificate", &file, "--authorities", &file, "--key", &key],
+        &["help", "serve"],
+    ] {
+        let mut command = quorate();
+        command.env("QUORATE_CONNECT", "127.0.0.1:1").args(arguments);
+        if arguments[0] == "help" {
+            command.env("QUORATE_SECRET_FILE", SECRET);
+        }
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!text.is_empty() && !text.contains(SECRET), "{arguments:?}: {text}");
+    }
+}

@@ -82,7 +82,7 @@ fn nulls() -> Vec<Txn> {
     let create =
         Op::Create { path: path("/a").into(), data: data.clone(), mode, acl: Some(Acl::open()) };
     let ops = [create, Op::Set { path: path("/a"), data, version: Some(2) }];
-    let steps = ops.map(|op| Step { op, null: true });
+    let steps = ops.map(|op| Step { op, null: true, needs_ephemeral: false });
     let many = TxnBody::Many { then: steps.to_vec(), otherwise: None };
     let one = steps.into_iter().map(TxnBody::One);
     one.chain([many]).map(Txn::with_body).collect()

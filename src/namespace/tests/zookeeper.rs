@@ -8,7 +8,7 @@ use crate::op::{Acl, Check, Guard, OpError, Step, TxnBody};
 
 /// Returns a transaction whose create or set writes null data.
 fn null(op: Op) -> Txn {
-    Txn::with_body(TxnBody::One(Step { op, null: true }))
+    Txn::with_body(TxnBody::One(Step { op, null: true, needs_ephemeral: false }))
 }
 
 /// Returns a transaction of a ZooKeeper client, which sees only the low 32 bits of a counter.

@@ -187,6 +187,10 @@ impl BootstrapCheck {
         !self.has_met_cluster()
     }
 
+    pub(crate) fn withdraw_request(&mut self) {
+        self.asked_at = None;
+    }
+
     /// Records that another process reports a request of its own.
     pub(crate) fn peer_was_asked(&mut self, now: Duration) {
         self.peer_asked_at = Some(now);

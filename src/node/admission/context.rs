@@ -1,6 +1,9 @@
 //! The facts about the rest of the node on which the admission of peers depends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::{
     collections::CollectOrdered,
@@ -30,6 +33,8 @@ pub(in crate::node) struct Context<'a> {
     pub(in crate::node) activity: &'a PeerActivity,
     /// The number of ticks since the node was opened. It is 1 during the first tick.
     pub(in crate::node) tick: u64,
+    /// The monotonic time of the latest tick, which also advances while the process is paused.
+    pub(in crate::node) mono: Duration,
     /// The time of the latest tick, in ms since the Unix epoch.
     pub(in crate::node) wall_ms: u64,
     /// The lineage of the applied state, or [`Lineage::NONE`] if it has none yet.

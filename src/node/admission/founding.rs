@@ -13,7 +13,7 @@ use super::{
     Action, Admission, Context, StoreIdentity,
     bootstrap_check::{
         BOOTSTRAP_TAG, BootstrapApproval, BootstrapCheck, BootstrapWait, CheckOptions, Name,
-        ProcessId, ReportedState, listening_period,
+        ProcessId, REQUEST_LIFETIME, ReportedState, listening_period,
     },
 };
 #[cfg(feature = "driver")]
@@ -41,6 +41,8 @@ pub(super) struct Bootstrap {
     pending: BTreeSet<NodeId>,
     /// Whether the bootstrap has been logged, or does not happen in this boot.
     is_logged: bool,
+    /// The monotonic time of the latest request to found the cluster, or else of the first tick.
+    requested_at: Option<Duration>,
 }
 
 /// The results of a transport's own probes, which reach every address of a member's name.
@@ -92,6 +94,14 @@ impl Bootstrap {
             answered_non_founders: BTreeSet::new(),
             pending: BTreeSet::new(),
             is_logged: !identity.started_without_cluster(),
+            requested_at: None,
+        }
+    }
+
+    /// Withdraws an old request. The check's own time counts ticks, and so omits a pause.
+    fn expire_request(&mut self, cx: &Context<'_>) {
+        if cx.tick > 0 && cx.mono > *self.requested_at.get_or_insert(cx.mono) + REQUEST_LIFETIME {
+            self.check.withdraw_request();
         }
     }
 
@@ -113,6 +123,7 @@ impl StoreIdentity {
 impl Admission {
     /// Takes a request to found the cluster. Returns `false` unless this member could do that.
     pub(in crate::node) fn ask_to_found(&mut self, cx: &Context<'_>) -> bool {
+        self.bootstrap.requested_at = (cx.tick > 0).then_some(cx.mono);
         self.identity.awaits_bootstrap() && self.bootstrap.check.ask(uptime(cx))
     }
 
@@ -384,6 +395,7 @@ impl Admission {
         self.bootstrap.check.set_unanswered(pending.collect_set(), silent.collect_set());
 
         let previous_wait = self.waits_for_approval();
+        self.bootstrap.expire_request(cx);
         self.bootstrap.decision = self.bootstrap.check.decide(uptime(cx));
         self.log_new_objection(cx.config, previous_wait.as_ref());
 

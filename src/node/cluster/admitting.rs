@@ -32,6 +32,7 @@ macro_rules! context {
             peers: &$node.peers,
             activity: &$node.heard,
             tick: $node.clock.tick,
+            mono: $node.clock.now.mono,
             wall_ms: $node.clock.now.wall_ms,
             lineage: $node.namespace.lineage(),
             ancestry: $node.namespace.ancestry(),

@@ -3,8 +3,7 @@
 
 use crate::{
     node::{Node, SubmitError},
-    op::{Op, Persistence, Txn},
-    path::Path,
+    op::{Persistence, Txn},
     release::Release,
 };
 
@@ -13,34 +12,27 @@ impl Node {
     ///
     /// This member's tree may not show yet which kind of znode a set will find. The transaction
     /// that is returned then has the state machine check that.
-    pub(super) fn confine_to_rebuildable(&self, txn: Txn) -> Result<Txn, SubmitError> {
+    pub(super) fn confine_to_rebuildable(&self, mut txn: Txn) -> Result<Txn, SubmitError> {
         let (Some(subtrees), true) = (&self.config.rebuildable, txn.is_of_application()) else {
-            return Ok(txn.setting_only_ephemerals(false));
+            return Ok(txn);
         };
-        let is_listed = |path: &str| subtrees.iter().any(|root: &Path| root.contains_str(path));
-        let persistences = || txn.ops().map(Op::persistence);
-        // The check of the state machine would refuse these sets too, so it cannot be used.
-        let sets_in_subtree = persistences()
-            .any(|stored| matches!(stored, Persistence::UnlessEphemeral(path) if is_listed(path)));
-
-        let mut needs_check = false;
-        for stored in persistences() {
-            let path = match stored {
-                Persistence::None => continue,
-                Persistence::At(path) | Persistence::UnlessEphemeral(path) if is_listed(path) => {
-                    continue;
-                }
+        let is_listed = |path: &str| subtrees.iter().any(|root| root.contains_str(path));
+        let is_for_zookeeper = txn.is_for_zookeeper();
+        for step in txn.steps_mut() {
+            match step.op.persistence(is_for_zookeeper) {
+                Persistence::None => {}
+                Persistence::At(path) | Persistence::UnlessEphemeral(path) if is_listed(path) => {}
                 Persistence::UnlessEphemeral(path)
-                    if self.namespace.is_ephemeral(path).unwrap_or(!sets_in_subtree) =>
+                    if self.namespace.is_ephemeral(path) != Some(false) =>
                 {
-                    needs_check = !sets_in_subtree;
-                    continue;
+                    // A member of 0.9 would ignore the flag, and so apply what the others refuse.
+                    step.needs_ephemeral = self.namespace.release() >= Release::V0_10;
                 }
-                Persistence::At(path) | Persistence::UnlessEphemeral(path) => path,
-            };
-            return Err(SubmitError::NotRebuildable { path: path.to_owned() });
+                Persistence::At(path) | Persistence::UnlessEphemeral(path) => {
+                    return Err(SubmitError::NotRebuildable { path: path.to_owned() });
+                }
+            }
         }
-        // A member of 0.9 would ignore the check, and so apply what the others refuse.
-        Ok(txn.setting_only_ephemerals(needs_check && self.namespace.release() >= Release::V0_10))
+        Ok(txn)
     }
 }

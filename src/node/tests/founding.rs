@@ -379,6 +379,11 @@ fn founders_bootstrap_once_one_of_them_is_asked_and_never_on_an_old_request() {
     cluster.join(3);
     assert_waiting(&mut cluster);
 
+    // It also expires while the process is paused, and gets no ticks.
+    assert!(cluster.node(id(2)).found());
+    cluster.now += Duration::from_secs(601);
+    assert_waiting(&mut cluster);
+
     assert!(cluster.node(id(2)).found());
     cluster.elect();
     assert!(!cluster.node(id(2)).found());

@@ -1,7 +1,7 @@
 //! The refusal of data outside the subtrees that the application can rebuild, here `/cache`.
 
 use super::*;
-use crate::{Acl, Grant, OpError, Path, Principal, Quota, Rights};
+use crate::{Acl, Check, Grant, Guard, OpError, Path, Principal, Quota, Rights};
 
 fn cluster(release: Release) -> Cluster {
     let mut cluster = Cluster::new(0);
@@ -40,6 +40,7 @@ fn lasting(at: &str) -> Vec<Op> {
         creation(at, "value", CreateMode::Ttl(ttl), None),
         creation(&format!("{at}/"), "value", CreateMode::PersistentSequential, None),
         creation(at, "", CreateMode::Persistent, Some(acl.clone())),
+        creation(at, "", CreateMode::Container, Some(acl.clone())),
         set(at),
         Op::Put { path: path(at), data: data.clone() },
         Op::PutLeased { path: path(at), data: data.clone(), lease: None },
@@ -77,11 +78,11 @@ fn values_acls_and_quotas_are_accepted_only_in_a_listed_subtree_or_from_a_recipe
 #[test]
 fn what_leaves_nothing_to_lose_is_accepted_anywhere() {
     let mut cluster = cluster(Release::OWN);
-    let private = Some(for_everyone(Rights::WRITE));
+    let lock = creation("/lock", "", CreateMode::Persistent, Some(for_everyone(Rights::WRITE)));
+    cluster.write(id(1), Txn::new(lock).for_zookeeper()).unwrap();
     for op in [
         creation("/empty", "", CreateMode::Persistent, Some(Acl::open())),
         creation("/marker", "", CreateMode::Persistent, Some(for_everyone(Rights::READ))),
-        creation("/lock", "", CreateMode::Container, private),
         Op::Put { path: path("/a/b"), data: Bytes::new() },
         Op::Set { path: path("/empty"), data: Bytes::new(), version: None },
         Op::SetAcl { path: path("/empty"), acl: Acl::open(), version: None },
@@ -115,10 +116,18 @@ fn a_set_is_judged_by_the_znode_that_it_finds_when_it_is_applied() {
         [None, None, None, Some(refusal), Some(absence)].map(|it| it.map(RequestError::Op))
     );
 
-    // The state machine cannot check only some sets of a transaction, so the member's tree decides.
+    // Each set of a transaction is judged by itself, also in the second branch.
     cluster.write(id(1), create("/cache")).unwrap();
     cluster.write(id(1), Txn::all([set("/cache"), set("/ephemeral")])).unwrap();
-    assert!(is_refused(&mut cluster, Txn::all([set("/cache"), set("/absent")])));
+    let disown = Op::PutLeased { path: path("/ephemeral"), data: Bytes::new(), lease: None };
+    let fails = Guard { path: path("/absent"), check: Check::Exists(true) };
+    let txn = Txn::all([set("/cache")]).guard(fails);
+    let txn = txn.or_else([set("/cache"), disown, set("/ephemeral")]);
+    let cause = Box::new(OpError::NotRebuildable { path: path("/ephemeral") });
+    assert_eq!(
+        cluster.write(id(1), txn),
+        Err(RequestError::Op(OpError::InTxn { index: 2, cause }))
+    );
 }
 
 #[test]
@@ -126,5 +135,5 @@ fn the_log_has_no_check_that_a_member_of_the_previous_release_would_ignore() {
     let mut cluster = cluster(Release::FLOOR);
     cluster.write(id(1), set("/absent").into()).unwrap_err();
     let Some(Command::PlainTxn { txn, .. }) = cluster.logged(id(1)).pop() else { panic!() };
-    assert!(!txn.sets_only_ephemerals());
+    assert!(txn.steps().all(|step| !step.needs_ephemeral));
 }

@@ -273,7 +273,9 @@ fn request_txn_to_proto(txn: &Txn) -> proto::TxnRecord {
 /// A client of 0.9 does not tell the writes of its recipes from others, so all count as those.
 fn request_txn_from_proto(proto: proto::TxnRecord) -> Option<Txn> {
     let is_of_application = proto.is_of_application;
-    let txn = txn_from_proto(Some(proto)).ok()?;
+    // Only a member can tell whether the rules in force allow these flags.
+    let txn =
+        txn_from_proto(Some(proto::TxnRecord { ephemeral_steps: Vec::new(), ..proto })).ok()?;
     Some(if is_of_application { txn } else { txn.for_recipe() })
 }
 

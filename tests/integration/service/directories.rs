@@ -40,3 +40,20 @@ fn no_write_is_acknowledged_after_the_directory_was_deleted() {
     assert!(member.put("/key", "second").wait().is_err());
     wait_until(|| member.health().alive.is_err());
 }
+
+#[cfg(unix)]
+#[test]
+fn a_link_in_the_path_keeps_its_target() {
+    let home = tempfile::tempdir().unwrap();
+    let [link, old, new] = ["current", "old", "new"].map(|name| home.path().join(name));
+    fs::create_dir(&old).unwrap();
+    fs::create_dir(&new).unwrap();
+    std::os::unix::fs::symlink(&old, &link).unwrap();
+    let member = start(&link.join("data"));
+    fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(&new, &link).unwrap();
+    member.put("/key", "kept").wait().unwrap();
+    member.stop().unwrap();
+    assert_eq!(fs::read_dir(new).unwrap().count(), 0);
+    assert_eq!(start(&old.join("data")).get("/key").wait(), Ok(value("kept")));
+}

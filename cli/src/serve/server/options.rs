@@ -133,6 +133,7 @@ pub(crate) struct Options {
     pub(crate) certificate: Option<PathBuf>,
     /// Unencrypted private key for --certificate, in PEM format
     #[arg(long, env = "QUORATE_KEY", value_name = "FILE", help_heading = SECURITY)]
+    #[arg(allow_hyphen_values = true)]
     pub(crate) key: Option<PathBuf>,
     /// Trusted CA certificates, in PEM format
     #[arg(long, env = "QUORATE_AUTHORITIES", value_name = "FILE", help_heading = SECURITY)]

@@ -202,7 +202,7 @@ impl Random {
         let op = self.op(model, session, bytes);
         let empty =
             matches!(&op, Op::Create { data, .. } | Op::Set { data, .. } if data.is_empty());
-        Step { op, null: empty && self.one_in(2) }
+        Step { op, null: empty && self.one_in(2), needs_ephemeral: false }
     }
 
     fn op(&mut self, model: &Model, session: SessionId, bytes: u64) -> Op {

@@ -168,6 +168,7 @@ impl NodeState {
             activity: &self.activity,
             tick: self.tick,
             // Any time serves that grows with the ticks, and is not 0, which means unknown.
+            mono: Duration::ZERO,
             wall_ms: 5_000 + self.tick,
             lineage: self.lineage,
             ancestry: &self.ancestry,
