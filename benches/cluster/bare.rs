@@ -192,7 +192,7 @@ impl Member {
         self.commit(light.take_committed_entries());
         self.raw.advance_apply();
         let applied = self.raw.raft.raft_log.applied;
-        if applied > 100_000 && applied % 16 == 0 {
+        if applied > 100_000 && applied.is_multiple_of(16) {
             let _ = store.wl().compact(applied - 50_000);
         }
         Ok(())

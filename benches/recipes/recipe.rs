@@ -102,7 +102,7 @@ impl Target {
         let service = &self.services[number % self.services.len()];
         match self.recipe {
             Recipe::Lock => service.with_lock(PATH, async |_| ()).await?,
-            Recipe::ReadWrite if number % 10 == 0 => {
+            Recipe::ReadWrite if number.is_multiple_of(10) => {
                 service.write_lock(PATH).run(async |_| ()).await?;
             }
             Recipe::ReadWrite => service.read_lock(PATH).run(async |_| ()).await?,

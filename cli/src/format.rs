@@ -42,7 +42,7 @@ pub(crate) fn time(unix_ms: u64) -> String {
 /// `quorate schedule run --due`.
 pub(crate) fn exact_time(moment: SystemTime) -> String {
     let unix_ms = unix_ms(moment);
-    if unix_ms % 1_000 == 0 || unix_ms >= YEAR_10000_MS {
+    if unix_ms.is_multiple_of(1_000) || unix_ms >= YEAR_10000_MS {
         return time(unix_ms);
     }
     humantime::format_rfc3339_millis(moment).to_string()

@@ -96,7 +96,9 @@ impl AppendWindow {
     /// round trip.
     fn grow(&mut self) {
         self.acknowledgements += 1;
-        if self.messages < self.threshold || self.acknowledgements % ACKS_PER_SLOW_STEP == 0 {
+        if self.messages < self.threshold
+            || self.acknowledgements.is_multiple_of(ACKS_PER_SLOW_STEP)
+        {
             self.messages += 1;
         }
     }

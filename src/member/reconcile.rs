@@ -163,7 +163,7 @@ impl<'a> ObservedMembership<'a> {
         // An even number of voters tolerates no more failures than one fewer, so they are added in
         // pairs. The exceptions are the last founder, and a restored cluster that cannot serve
         // without more voters.
-        let is_useful = voters % 2 == 0
+        let is_useful = voters.is_multiple_of(2)
             || candidates.next().is_some()
             || voters + 1 == self.founder_count
             || self.awaits_restored_voters;

@@ -73,7 +73,9 @@ impl WalOptions {
 
     pub(super) fn check(&self) -> Result<(), WalError> {
         let bytes = self.segment_bytes;
-        if bytes % SECTOR as u64 != 0 || !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes) {
+        if !bytes.is_multiple_of(SECTOR as u64)
+            || !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes)
+        {
             return Err(WalError::misuse(format!(
                 "invalid segment size {bytes}: must be a multiple of {SECTOR} from \
                  {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}"

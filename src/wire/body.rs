@@ -498,7 +498,7 @@ fn nodes_to_bytes(ids: &BTreeSet<NodeId>) -> Bytes {
 /// Decodes a set of 8-byte member ids, limited to the maximum cluster size.
 fn nodes_from_bytes(bytes: &[u8]) -> Result<BTreeSet<NodeId>, FrameError> {
     let invalid = FrameError::Field { field: "silent" };
-    if bytes.len() % 8 != 0 || bytes.len() > MEMBERS_MAX * 8 {
+    if !bytes.len().is_multiple_of(8) || bytes.len() > MEMBERS_MAX * 8 {
         return Err(invalid);
     }
     bytes.chunks_exact(8).map(|mut id| NodeId::new(id.get_u64_le()).ok_or(invalid)).collect()
@@ -516,7 +516,7 @@ fn marks_to_bytes(items: &[(Zxid, u64)]) -> Bytes {
 /// Decodes marks, whose zxids must ascend and be greater than `after`.
 fn marks_from_bytes(after: Zxid, bytes: &[u8]) -> Result<Vec<(Zxid, u64)>, FrameError> {
     let invalid = FrameError::Field { field: "marks" };
-    if bytes.len() % MARK_BYTES != 0 || bytes.len() / MARK_BYTES > MARKS_MAX {
+    if !bytes.len().is_multiple_of(MARK_BYTES) || bytes.len() / MARK_BYTES > MARKS_MAX {
         return Err(invalid);
     }
     let mut last = after;

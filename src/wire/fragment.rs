@@ -113,7 +113,7 @@ impl Fragment {
 
     fn decode_missing(mut bytes: &[u8]) -> Option<Self> {
         let id = bytes.try_get_u64_le().ok()?;
-        if bytes.len() % 4 != 0 || bytes.len() / 4 > MISSING_MAX {
+        if !bytes.len().is_multiple_of(4) || bytes.len() / 4 > MISSING_MAX {
             return None;
         }
         let indexes = bytes.chunks(4).map(|mut chunk| chunk.get_u32_le()).collect();

@@ -135,7 +135,7 @@ fn ids_to_bytes(ids: &[u64]) -> Bytes {
 
 /// Decodes 8-byte member ids, limited to the maximum cluster size.
 fn ids_from_bytes(bytes: &[u8]) -> Result<Vec<u64>, FrameError> {
-    if bytes.len() % 8 != 0 || bytes.len() / 8 > MEMBERS_MAX {
+    if !bytes.len().is_multiple_of(8) || bytes.len() / 8 > MEMBERS_MAX {
         return Err(FrameError::Field { field: "node ids" });
     }
     Ok(bytes.chunks_exact(8).map(|mut id| id.get_u64_le()).collect())

@@ -191,7 +191,7 @@ impl Openings {
 
     /// Decodes the list. Returns `None` if it is malformed or too long.
     pub(crate) fn from_bytes(mut bytes: &[u8], since: u64) -> Option<Self> {
-        if bytes.len() % 16 != 0 || bytes.len() > EARLIER_MAX * 16 {
+        if !bytes.len().is_multiple_of(16) || bytes.len() > EARLIER_MAX * 16 {
             return None;
         }
         let mut earlier = Vec::with_capacity(bytes.len() / 16);

@@ -124,7 +124,11 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
                 kill_process(pid, Signal::CONT).unwrap();
             }
             _ => {
-                wires[victim].set(if away.as_millis() % 2 == 0 { Wire::Held } else { Wire::Cut });
+                wires[victim].set(if away.as_millis().is_multiple_of(2) {
+                    Wire::Held
+                } else {
+                    Wire::Cut
+                });
                 thread::sleep(away);
                 wires[victim].set(Wire::Open);
             }

@@ -178,7 +178,7 @@ impl Churn {
     fn disturb(&mut self, tick: u64) {
         let nodes = self.nodes();
         let node = nodes[self.draw.below(nodes.len() as u64) as usize];
-        if tick % 60 == 0 {
+        if tick.is_multiple_of(60) {
             self.cluster.cut.clear();
             if self.draw.below(2) == 0 {
                 self.cluster.isolate(node);

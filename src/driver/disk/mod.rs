@@ -380,7 +380,7 @@ impl JobRunner {
 
     /// Runs a scrub job. Most of them only retry failed chores, and read no data.
     fn scrub(&mut self, results: &mut VecDeque<JobResult>) {
-        let reads_data = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
+        let reads_data = self.scrubs < EAGER_SCRUBS || self.scrubs.is_multiple_of(SCRUBS_PER_READ);
         self.scrubs += 1;
         if let Some(chore) = self.log.scrub(reads_data) {
             results.push_back(JobResult::Chore(chore));

@@ -205,7 +205,7 @@ mod tests {
         let is_dead = kind / 2 % 3 == 2;
         MemberView {
             id: NodeId::new(number).unwrap(),
-            is_voter: kind % 2 == 0,
+            is_voter: kind.is_multiple_of(2),
             is_healthy: !is_dead,
             absent_for: if is_dead { LEARNER_ABSENCE_MAX } else { Duration::ZERO },
             running_for: PROBATION,

@@ -49,7 +49,7 @@ fn check_against_model(seed: u64) {
     let (mut random, mut reached) = (Random::new(seed), BTreeSet::new());
     let mut puts = BTreeSet::new();
     for step in 0..step_count() {
-        if seed % 2 == 0 && step % (step_count() / 2) == 0 {
+        if seed.is_multiple_of(2) && step % (step_count() / 2) == 0 {
             let release = if step == 0 { Release::V0_8 } else { Release::NEWEST_RULES };
             apply_to_both(&mut ns, &mut model, Command::RaiseRelease { origin: None, release });
         }

@@ -192,7 +192,7 @@ impl Node {
         };
         let waited_ticks = self.clock.tick - pending.requested_tick;
         let was_sent = pending.sent.is_some();
-        if waited_ticks > 0 && waited_ticks % repeat_ticks == 0 {
+        if waited_ticks > 0 && waited_ticks.is_multiple_of(repeat_ticks) {
             // The frame or the rejection may have been lost.
             self.repeat_change();
         }

@@ -80,7 +80,8 @@ impl Node {
         let has_changed = self.full_disks.was_full != is_full;
         self.full_disks.was_full = is_full;
         // A report expires on the peers, so it is repeated once per election timeout.
-        let is_repeat_due = is_full && self.clock.tick % u64::from(self.config.election_ticks) == 0;
+        let is_repeat_due =
+            is_full && self.clock.tick.is_multiple_of(u64::from(self.config.election_ticks));
         if self.is_stopped_or_quarantined() || !(has_changed || is_repeat_due) {
             return;
         }

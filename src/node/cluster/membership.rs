@@ -144,7 +144,7 @@ impl Membership {
             }
         }
 
-        if removed.len() % size_of::<u64>() != 0 {
+        if !removed.len().is_multiple_of(size_of::<u64>()) {
             return None;
         }
         for mut id in removed.chunks_exact(size_of::<u64>()) {

@@ -209,7 +209,7 @@ impl Node {
         }
 
         // The check visits all watches, so it runs only once per election timeout.
-        if tick % election_ticks != 0 || tick < self.mistakes.next_credit_warning {
+        if !tick.is_multiple_of(election_ticks) || tick < self.mistakes.next_credit_warning {
             return;
         }
         if let Some(mistake) = self.lack_of_credit() {

@@ -180,7 +180,7 @@ impl Node {
         let is_due = self.config.fast_takeover.is_some()
             && !self.namespace.allows_short_sessions()
             && !self.is_below_release_floor()
-            && self.clock.tick % u64::from(self.config.heartbeat_ticks) == 0;
+            && self.clock.tick.is_multiple_of(u64::from(self.config.heartbeat_ticks));
         if !is_due {
             return;
         }

@@ -63,7 +63,7 @@ fn exactly_once_in_order_under_loss_and_crashes() {
         // A third of the frames with forwarded commands are lost.
         cluster.lose = Box::new(move |frame| {
             let state = random.next_u64();
-            matches!(frame.body, Body::Forward(_)) && (state >> 32) % 3 == 0
+            matches!(frame.body, Body::Forward(_)) && (state >> 32).is_multiple_of(3)
         });
         let mut tickets = Vec::new();
         for seq in 1..=40 {

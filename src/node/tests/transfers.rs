@@ -36,7 +36,7 @@ fn losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
         cluster.lose = Box::new(move |frame| {
             count += u64::from(is_transfer(&frame.body));
             // The loss pattern must not synchronize with the alternation of pulls and chunks.
-            is_transfer(&frame.body) && (count * count / 5) % every == 0
+            is_transfer(&frame.body) && (count * count / 5).is_multiple_of(every)
         });
         cluster.start(lagging);
         let mut ticks = 0;

@@ -135,7 +135,7 @@ impl Dialer {
             self.failed_dials += 1;
             // Warn after 1, 2, 4, ... rounds over all addresses, so that an outage logs little.
             let rounds = self.failed_dials / self.candidates.len();
-            if self.failed_dials % self.candidates.len() == 0 && rounds.is_power_of_two() {
+            if self.failed_dials.is_multiple_of(self.candidates.len()) && rounds.is_power_of_two() {
                 warn!(self.logger, "no member is reachable; start one or check addresses";
                     "tried" => self.candidates.describe_failures());
             }

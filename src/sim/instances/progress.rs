@@ -210,7 +210,7 @@ impl World {
         }
         self.progress.ready.insert(at);
         let client = self.client(at)?;
-        let call = if (self.progress.rounds + at) % 2 == 0 {
+        let call = if (self.progress.rounds + at).is_multiple_of(2) {
             Call::Read(client.exists(&Path::root(), Consistency::Linearizable))
         } else {
             Call::Write(client.set(&Path::root(), "", None))

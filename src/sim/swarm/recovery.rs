@@ -85,7 +85,7 @@ impl Recovery<'_> {
                 }
                 // An even number of voters is always checked, because it has the edge case that
                 // exactly half of them is no quorum.
-                if cluster.voters().len() % 2 == 0 || rng.chance(125_000) {
+                if cluster.voters().len().is_multiple_of(2) || rng.chance(125_000) {
                     stops::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }
             }

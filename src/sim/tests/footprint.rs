@@ -26,7 +26,7 @@ fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
         unused_containers: 100,
     };
     // With even seeds, a disk thread writes the log. With odd ones, the host does so in its turns.
-    let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed % 2 == 0);
+    let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed.is_multiple_of(2));
     // A snapshot includes the history of changes, so a short history keeps snapshots small.
     let limits = Limits { history_count_max: 10, ..Limits::default() };
     let builder = builder.config(move |config| config.limits(limits.clone()).retention(retention));

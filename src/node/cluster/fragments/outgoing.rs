@@ -163,7 +163,11 @@ impl OutgoingFrames {
 
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn check_invariants(&self) -> Result<(), String> {
-        ensure!(self.next_id % 2 == 0, "the id {} of the next split frame is odd", self.next_id);
+        ensure!(
+            self.next_id.is_multiple_of(2),
+            "the id {} of the next split frame is odd",
+            self.next_id
+        );
         let count = self.frames.len();
         let bytes = self.bytes;
         ensure!(count <= FRAMES_MAX, "{count} frames are retained, more than {FRAMES_MAX}");

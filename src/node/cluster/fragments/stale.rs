@@ -57,7 +57,7 @@ impl StaleIds {
 
     /// Samples the newest ids at the start of each period.
     pub(super) fn tick(&mut self, tick: u64) {
-        if tick % RETAINED_TICKS == 0 {
+        if tick.is_multiple_of(RETAINED_TICKS) {
             for ids in self.0.values_mut() {
                 ids.stale_below = ids.last_sample.replace(ids.newest);
             }

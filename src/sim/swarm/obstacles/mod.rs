@@ -92,7 +92,7 @@ impl Scenario {
     fn draw(seed: u64, rng: &mut Rng) -> Self {
         // The seeds take a quota, a distance, and both in turn.
         let has_quota = seed % 3 != 1;
-        let is_distant = seed % 3 != 0;
+        let is_distant = !seed.is_multiple_of(3);
         let machines = choose(rng, MachineKind::ALL);
         let has_workers = matches!(machines, MachineKind::Host | MachineKind::HealingHost);
         let clients = match choose(rng, &[ClientKind::Remote, ClientKind::Worker]) {

@@ -156,7 +156,7 @@ impl Ledger {
             return Err(format!("{:?}: {due} starts after its outcome {outcome:?}", self.kind));
         }
         self.known_starts.insert(due);
-        let runs_once = self.kind == Kind::AtMostOnce || due % INTERVAL_MS != 0;
+        let runs_once = self.kind == Kind::AtMostOnce || !due.is_multiple_of(INTERVAL_MS);
         if !self.started.insert(due) && runs_once {
             return Err(format!("{:?}: {due} starts twice", self.kind));
         }
@@ -235,7 +235,7 @@ impl Ledger {
         }
         let Scenario { has_policy, max_delay, has_clock_jumps, has_restores, .. } = self.scenario;
         let has_started = self.known_starts.contains(&due);
-        let runs_once = self.kind == Kind::AtMostOnce || due % INTERVAL_MS != 0;
+        let runs_once = self.kind == Kind::AtMostOnce || !due.is_multiple_of(INTERVAL_MS);
         // Only in these cases does a run wait until its start is recorded. Otherwise a pause may
         // skip a time that has already started (docs/design/schedules.md).
         let records_starts = runs_once || has_policy || max_delay.is_some();

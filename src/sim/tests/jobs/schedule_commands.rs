@@ -114,7 +114,7 @@ fn a_requested_run_happens_once_during_a_pause_and_leaves_the_record_alone() {
     assert_eq!((test.runs.len(), test.get("quorate-run"), test.get("last")), (3, None, last));
     let run = Run::parse_all(&test.get("quorate-runs").unwrap()).pop().unwrap();
     assert!(
-        run.is_requested && run.due_ms == test.runs.last() && run.due_ms % 1_000 != 0,
+        run.is_requested && run.due_ms == test.runs.last() && !run.due_ms.is_multiple_of(1_000),
         "{run:?}"
     );
 }

@@ -90,7 +90,7 @@ impl Call {
             let _holder = self.begin(Resource::RequestedSchedule, 1, term);
             let since_epoch = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             // Regular due times are multiples of the interval, so any other is a requested run.
-            if since_epoch.as_millis() % INTERVAL.as_millis() != 0 {
+            if !since_epoch.as_millis().is_multiple_of(INTERVAL.as_millis()) {
                 let mut model = self.model.lock();
                 match model.open_requests.checked_sub(1) {
                     Some(rest) => model.open_requests = rest,
