@@ -1,5 +1,7 @@
 //! A remote client against a socket that plays a member.
 
+#![expect(clippy::disallowed_types, reason = "the member is played on a real socket")]
+
 use std::{
     io::{Read as _, Write as _},
     net::TcpListener,
