@@ -489,7 +489,7 @@ impl ConfigBuilder {
 
     /// Lets founders bootstrap as soon as all of them have answered. Default: false.
     ///
-    /// By default, empty founders wait for [a request](crate::Node::found), and listen for an
+    /// By default, empty founders wait for [a request](crate::node::Node::found), and listen for an
     /// existing cluster for 3 s, or 5 s if there is only one. Both prevent a [second
     /// cluster](crate::manual::split_brain). Enable this only in tests, or if the storage is not
     /// meant to outlive the process.

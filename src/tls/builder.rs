@@ -81,8 +81,8 @@ impl CertificatesBuilder {
     /// Fails like [`Certificates::from_files`], and with [`TlsError::NoCipherSuite`] if the
     /// restrictions leave no cipher suite.
     pub fn load(mut self) -> Result<Certificates, TlsError> {
-        // A reload must find the same files, whatever the working directory becomes. Links are kept,
-        // because Kubernetes replaces a certificate by changing one.
+        // A reload must find the same files, whatever the working directory becomes. Links are
+        // kept, because Kubernetes replaces a certificate by changing one.
         for path in [&mut self.certificate, &mut self.key].into_iter().chain(&mut self.authorities)
         {
             *path = std::path::absolute(&*path).unwrap_or_else(|_| path.clone());

@@ -514,8 +514,8 @@ pub(crate) const RECENT: Duration = Duration::from_secs(5);
 /// The time after which a request for a new cluster expires. It covers the start of all founders.
 pub(crate) const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// The end of the message of a founder that may need a request.
-pub(crate) const HOW_TO_ASK: &str = "A cluster's first start needs one request: on one founder, run \
-    `quorate init --data DIR` for a `Member` or `quorate serve`, or call `found` in the program";
+pub(crate) const HOW_TO_ASK: &str = "A cluster's first start needs one request: on one founder, \
+    run `quorate init --data DIR` for a `Member` or `quorate serve`, or call `found` on it";
 /// The tag of the log record of a bootstrap, which `quorate serve` prints at any level.
 pub(crate) const BOOTSTRAP_TAG: &str = "bootstrap";
 /// The longest probe: five round trips of 300 ms, for TCP, TLS, the secret and the request.
