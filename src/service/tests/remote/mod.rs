@@ -647,5 +647,6 @@ fn a_member_survives_any_input_from_a_client() {
     // Otherwise too few frames have been decoded for the test to mean anything.
     assert!(taken > 5_000 && told.len() > 1_000, "{taken} were read, {} answered", told.len());
     out.connection_events(&line, vec![ConnectionEvent::Disconnected]);
-    out.wait(client.set(&path("/a"), "2", None)).expect("it goes on");
+    // The messages may have deleted `/a`, as any client can.
+    out.wait(client.create(&path("/later"), "2", CreateMode::Persistent)).expect("it goes on");
 }
