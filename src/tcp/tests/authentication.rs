@@ -193,6 +193,12 @@ mod certificates {
     }
 
     #[test]
+    fn certificates_protect_a_port_without_a_secret() {
+        let options = with(Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040));
+        assert!(options.check_protection("0.0.0.0:1".parse().unwrap()).is_ok());
+    }
+
+    #[test]
     #[allow(deprecated, reason = "only some releases of rustls deprecate this provider")]
     fn custom_configurations_admit_only_members_too() {
         use rustls::{ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier};

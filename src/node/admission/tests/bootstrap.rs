@@ -100,6 +100,23 @@ fn a_founder_without_an_approval_still_adopts_a_completed_bootstrap() {
 }
 
 #[test]
+fn a_request_is_passed_on_only_until_it_has_expired_or_is_fulfilled() {
+    let asks = |fixture: &Fixture| fixture.admission.asks_to_found(&fixture.node.context());
+    assert!(!asks(&Fixture::unasked(founding(&[1, 2, 3]), None)));
+
+    let mut paused = Fixture::founder();
+    paused.tick();
+    assert!(asks(&paused));
+    paused.node.mono += Duration::from_secs(601);
+    paused.run_with_agreement(LONG);
+    assert!(!asks(&paused) && !paused.admission.takes_part_in_raft());
+
+    let mut founded = Fixture::founder();
+    founded.run_with_agreement(LONG);
+    assert!(!asks(&founded) && founded.admission.takes_part_in_raft());
+}
+
+#[test]
 fn the_data_of_a_cluster_forbids_a_bootstrap_even_after_a_restart() {
     let mut fixture = Fixture::founder();
     let (verdict, _) = fixture.receive(&frame(8, boot(8, 1), Body::PeerProbe(probe(OWN_LINEAGE))));

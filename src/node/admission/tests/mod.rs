@@ -156,6 +156,7 @@ struct NodeState {
     rules: Release,
     leader: Option<NodeId>,
     tick: u64,
+    mono: Duration,
 }
 
 impl NodeState {
@@ -167,8 +168,8 @@ impl NodeState {
             peers: &self.peers,
             activity: &self.activity,
             tick: self.tick,
+            mono: self.mono,
             // Any time serves that grows with the ticks, and is not 0, which means unknown.
-            mono: Duration::ZERO,
             wall_ms: 5_000 + self.tick,
             lineage: self.lineage,
             ancestry: &self.ancestry,
@@ -214,6 +215,7 @@ impl Fixture {
             rules: Release::NEWEST_RULES,
             leader: None,
             tick: 0,
+            mono: Duration::ZERO,
         };
         let mut fixture = Self { admission, node, local_record: None };
         fixture.persist();

@@ -110,6 +110,9 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
     world.program = env!("CARGO_BIN_EXE_ingest");
     let http = testkit::ports::addresses::<3>();
     let probes = testkit::ports::addresses::<3>();
+    // This is the request that `quorate init --data` makes.
+    std::fs::create_dir(world.dir("0")).unwrap();
+    std::fs::write(world.dir("0").join("initialize"), "").unwrap();
     for instance in 0..3 {
         world.environment = vec![
             ("HTTP", http[instance].clone().into()),
