@@ -57,6 +57,7 @@ mutants! {
     TermForgotten, "term-forgotten", "run-loop", "term and vote are never written";
     VoteForgotten, "vote-forgotten", "run-loop", "the term is written without the vote";
     VoteBeforeSync, "vote-before-sync", "run-loop", "a vote is sent before its fsync";
+    CutTailWaits, "cut-tail-waits", "storage", "a member waits for entries that it has lost";
     DiskErrorForgiven, "disk-error-forgiven", "storage", "a failed fsync is ignored";
     DirectoryNotSynced, "directory-not-synced", "storage", "a manifest rename is not synced";
     TailCutTooFar, "tail-cut-too-far", "storage", "torn-write recovery drops a valid entry";
@@ -175,6 +176,8 @@ mutants! {
     TakenBack, "taken-back", "remote", "a client reclaims a session that has moved";
     ClosesFirst, "closes-first", "remote", "a close does not wait for earlier responses";
     AnsweredBeforeWatch, "answered-before-watch", "remote", "failover puts replies before events";
+    LoadOutlastsHistory, "load-outlasts-history", "remote", "a load's events wait in the history";
+    BehindUnreported, "behind-unreported", "remote", "a follower that reloads seems up to date";
     DialsOneByOne, "dials-one-by-one", "remote", "a client dials a stale list, one at a time";
     PaceStaysLow, "pace-stays-low", "remote", "a session's pace does not grow after a refusal";
     ReusesTokens, "reuses-tokens", "remote", "a restarted member gives workers the same tokens";

@@ -28,6 +28,7 @@
 //! - A fault in the local state stops consensus permanently, with a typed reason. So does any
 //!   remaining panic in raft, which is caught.
 
+mod appends;
 mod backoff;
 mod codec;
 mod command;
@@ -159,11 +160,13 @@ pub(crate) struct Consensus {
     may_vote: bool,
     /// The commit that a node with a truncated tail must reach before it may vote again.
     catch_up_target: CatchUpTarget,
-    /// The term in which the node started.
+    /// The term in which the node started, or a later one in which it acknowledged lost entries.
     opening_term: u64,
     /// The leader of `opening_term`, once it is known. It has every entry that this node has
     /// acknowledged, so a node with a truncated tail may still vote for it.
     opening_leader: Option<NodeId>,
+    /// Whether that leader counts entries as acknowledged that this node has lost.
+    has_lost_acknowledged: bool,
     /// The term and index last acknowledged to the leader since its last heartbeat. An identical
     /// response need not be sent again.
     acknowledged: Option<(u64, u64)>,
@@ -228,6 +231,7 @@ impl Consensus {
             acknowledged: None,
             opening_term: hard_state.term,
             opening_leader: None,
+            has_lost_acknowledged: false,
             read_contexts: VecDeque::new(),
             ended: None,
             rejected: SmallMap::new(),
@@ -337,6 +341,7 @@ impl Consensus {
         }
 
         if !self.may_vote {
+            self.note_lost_acknowledgement(kind, from, &message);
             self.note_catch_up_target(kind, &mut message);
         }
         // Two deliberate bugs: a heartbeat commits the follower's whole log, and every candidate's
@@ -409,6 +414,24 @@ impl Consensus {
             has_unpersisted: self.has_unpersisted(),
         };
         validate::validate(&view, from, message)
+    }
+
+    /// While the node recovers from a truncated tail, notes a leader that counts on lost entries.
+    ///
+    /// That leader's term may be later than the one on the disk, if the lost write had changed it.
+    fn note_lost_acknowledgement(
+        &mut self,
+        kind: MessageType,
+        from: NodeId,
+        message: &RaftMessage,
+    ) {
+        // The commit index of a heartbeat never exceeds what its receiver has acknowledged.
+        let is_lost = kind == MessageType::MsgHeartbeat && message.commit > self.last_index();
+        if is_lost && message.term >= self.term() {
+            self.opening_term = message.term;
+            self.opening_leader = Some(from);
+            self.has_lost_acknowledged = !Mutant::CutTailWaits.active();
+        }
     }
 
     /// While the node recovers from a truncated tail, records how far it must catch up, and clamps
@@ -573,7 +596,7 @@ impl Consensus {
     }
 
     /// Advances to the next term once a node with a truncated tail has caught up in its initial
-    /// term.
+    /// term, or cannot: raft never sends a peer the entries that it has acknowledged (L8).
     ///
     /// Catching up with the leader of that term proves nothing: that leader may still count an
     /// acknowledgement of the lost entries, even towards entries that it commits later. A leader of
@@ -582,7 +605,7 @@ impl Consensus {
     /// voter, and could otherwise never resume.
     fn leave_opening_term(&mut self) {
         let same_term = self.term() == self.opening_term;
-        if same_term && self.has_caught_up() {
+        if same_term && (self.has_lost_acknowledged || self.has_caught_up()) {
             self.call("leave_opening_term", |raw| {
                 let term = raw.raft.term + 1;
                 raw.raft.become_follower(term, raft::INVALID_ID);

@@ -71,9 +71,8 @@ impl Options {
             } else {
                 ReadOnlyOption::Safe
             },
-            // Merge the appends to one peer. `convert::outgoing` splits those that become too
-            // large.
-            batch_append: true,
+            // raft can merge entries into an append that they do not follow (H13).
+            batch_append: false,
             // Use equal priorities: any one voter with an up-to-date log must be electable.
             priority: 0,
             max_uncommitted_size: uncommitted,

@@ -17,7 +17,7 @@ use crate::{
     wire::{EntryKind, HardState, LogEntry, RaftMessage, SnapshotMeta},
 };
 
-use super::{Consensus, convert, is_append, membership::Members};
+use super::{Consensus, appends::merge_appends, convert, is_append, membership::Members};
 
 /// The output of one call to `drain`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -209,6 +209,7 @@ impl Consensus {
     ) -> Vec<(NodeId, RaftMessage)> {
         let mut messages = ready.take_messages();
         messages.splice(0..0, released);
+        let mut messages = merge_appends(messages);
         // raft resends a large append for each response to a heartbeat, which would fill the link.
         self.drop_repeated_probes(&mut messages);
 

@@ -119,7 +119,7 @@ fn a_snapshot_names_its_receiver_before_it_is_needed() {
 #[test]
 fn the_defaults_of_raft_are_not_used() {
     let config = options(1).to_raft(1).unwrap();
-    assert!(config.check_quorum && config.pre_vote && config.batch_append);
+    assert!(config.check_quorum && config.pre_vote && !config.batch_append);
     assert_eq!(config.priority, 0);
     assert_eq!(config.max_size_per_msg, 1 << 16);
     assert_eq!(config.max_uncommitted_size, 1 << 20);

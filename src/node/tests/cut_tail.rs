@@ -125,8 +125,6 @@ fn a_learner_with_a_cut_tail_resumes_once_it_has_caught_up() {
     cut(&mut cluster, id(2));
     cluster.start(id(2));
     assert_eq!(waiting(&cluster, id(2)), Some(Waiting::CatchUp));
-    cluster.run(3);
-    cluster.write(id(1), create("/more")).expect("written");
     cluster.run(300);
     assert_eq!(waiting(&cluster, id(2)), None);
     assert!(cluster.exists(id(2), "/n2"));

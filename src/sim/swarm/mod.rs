@@ -4,8 +4,8 @@
 //! Each process runs a `Worker` (the core workload), the `services` workload, a probe for the
 //! `progress` check, and in some runs a ZooKeeper client. Random faults are injected for
 //! `Swarm::faulty`. Then `recovery` ends them, and the recorded histories are checked. The modules
-//! `isolation`, `obstacles`, `schedules` and `throughput` are simulations with clusters of their
-//! own.
+//! `idle`, `isolation`, `obstacles`, `schedules` and `throughput` are simulations with clusters of
+//! their own.
 //!
 //! In the workloads, `at` is the `Instance` of the polled process. A workload's `submit` makes a
 //! request, its `poll` collects the responses, and its `is_waiting` tells whether any is
@@ -15,6 +15,7 @@ mod abandoned_sessions;
 mod acl;
 mod contender;
 mod expiry;
+mod idle;
 mod isolation;
 mod journal;
 mod limits;
@@ -52,6 +53,7 @@ use crate::{
 };
 
 pub use super::builder::MachineKind;
+pub use idle::run_idle;
 pub use isolation::run_offender;
 use journal::Journal;
 pub use obstacles::run_obstacles;
@@ -217,6 +219,9 @@ impl Swarm {
         // recovers after a refused write.
         if self.harsh_world && is_remote && Rng::stream(plan.seed(), THROUGHPUT).chance(125_000) {
             throughput::check(plan, machines, clients)?;
+        }
+        if Rng::stream(plan.seed(), IDLE).chance(125_000) {
+            run_idle(plan.seed(), machines)?;
         }
         Ok(Report {
             // Each register of the core workload has a history, and the transactions and the
@@ -413,6 +418,7 @@ const SMALL_MESSAGES: u64 = 0x51 << 32;
 const EVEN: u64 = 0x59 << 32;
 const WAYS: u64 = 0x5a << 32;
 const THROUGHPUT: u64 = 0x5b << 32;
+const IDLE: u64 = 0x5f << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 /// One of this many runs requests progress notifications.
