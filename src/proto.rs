@@ -125,6 +125,12 @@ pub struct TxnRecord {
     /// Since release 0.10, only in a remote client's request: it is not that of a recipe.
     #[prost(bool, tag = "12")]
     pub is_of_application: bool,
+    /// Since release 0.10: a recipe makes the sets, so they leave a transient container as it is.
+    #[prost(bool, tag = "13")]
+    pub has_sets_of_recipe: bool,
+    /// Since release 0.10: a put or a set removes a TTL, and fails on an ephemeral znode.
+    #[prost(bool, tag = "14")]
+    pub is_lasting: bool,
     #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub op: ::core::option::Option<txn_record::Op>,
 }

@@ -299,7 +299,8 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
             exporter.0.lock().unwrap().values.get(&key).copied()
         };
         let owned = || recorded("partitions_owned", "partitions", "/p");
-        assert_eq!(service.partitions("/p", 1, |_, _| async { owned() }).wait(), Ok(Some(1.0)));
+        let job = async |_, _| owned().ok_or("no gauge");
+        assert_eq!(service.partitions("/p", 1, job).wait(), Ok(1.0));
         assert_eq!(owned(), Some(0.0));
         assert_eq!(recorded("partition_moves_total", "partitions", "/p"), Some(1.0));
 

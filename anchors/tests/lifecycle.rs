@@ -85,35 +85,13 @@ async fn any_end_of_a_job_or_a_server_is_an_error_without_a_shutdown() {
 }
 
 #[tokio::test]
-async fn the_error_that_a_job_returns_is_reported_if_its_type_is_known() {
-    async fn report<T: Send + 'static>(output: fn() -> T) -> String {
-        let member = start().await;
-        let (_signal, mut lifecycle) = with_signal();
-        let service = member.with_failure_policy(FailurePolicy::restart(|_| {}));
-        lifecycle.spawn(service.lead("/leader", move |_| async move { output() }));
-        let message = run(lifecycle, &member).await.unwrap_err().to_string();
-        assert!(message.contains("has returned before the signal"), "{message}");
-        message
-    }
-    type Boxed = Box<dyn std::error::Error + Send + Sync>;
-
-    for message in [
-        report(|| Err::<(), _>(anyhow::anyhow!("refused").context("no database"))).await,
-        report(|| Err::<(), _>(io::Error::other("no database: refused"))).await,
-        report(|| Err::<Infallible, Boxed>("no database: refused".into())).await,
-        report(|| Err::<(), _>("no database: refused".to_owned())).await,
-        report(|| Err::<(), _>("no database: refused")).await,
-    ] {
-        assert!(message.contains("no database: refused"), "{message}");
-        assert!(message.contains("fail_on_error"), "{message}");
-    }
-    let closed = report(|| Err::<(), _>(quorate::Error::LockLost)).await;
-    assert!(closed.contains(&quorate::Error::LockLost.to_string()), "{closed}");
-    let unknown = report(|| "x".parse::<u8>()).await;
-    assert!(unknown.contains("may be an error") && unknown.contains("fail_on_error"), "{unknown}");
-    for message in [report(|| io::Result::Ok(())).await, report(|| Some(7)).await] {
-        assert!(message.ends_with("before the signal"), "{message}");
-    }
+async fn the_error_that_a_job_returns_is_reported_with_its_causes() {
+    let member = start().await;
+    let (_signal, mut lifecycle) = with_signal();
+    let job = async |_| Err::<(), _>(anyhow::anyhow!("refused").context("no database"));
+    lifecycle.spawn(member.lead("/leader", job));
+    let message = run(lifecycle, &member).await.unwrap_err().to_string();
+    assert!(message.contains("has failed: no database: refused"), "{message}");
 }
 
 #[tokio::test]

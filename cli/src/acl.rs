@@ -104,8 +104,8 @@ impl AclCommand {
         // erasing data that another client has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // A container, such as the path of a lock, would be deleted with its ACL once it is
-            // unused. One with data stays a container, because the put would erase the data.
+            // A ZooKeeper client's container, or any under the rules of 0.9, would be deleted with
+            // its ACL once it is unused. One with data stays, because the put would erase the data.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }
@@ -124,7 +124,6 @@ impl AclCommand {
             ops.push(Op::Check(Guard { path: path.clone(), check: Check::Exists(true) }));
         }
         let mut txn = Txn::all(ops);
-        let is_put = put_guard.is_some();
         if let Some(check) = put_guard {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
@@ -134,13 +133,15 @@ impl AclCommand {
             written => written.map_err(|error| self.explain_refusal(error))?,
         };
 
-        let may_expire =
-            stat.is_some_and(|stat| stat.lifetime != Lifetime::Unlimited || stat.owner.is_some());
-        if may_expire && !is_put {
-            print::note("warning: the znode is not persistent, and its ACL ends with it");
-        }
         // Without the results, assume that there are children. At worst, that costs one listing.
         let Outcome::Txn { results, .. } = written.outcome else { return Ok(Some(true)) };
+        let may_expire = |outcome: &Outcome| {
+            matches!(outcome, Outcome::AclSet { stat }
+                if stat.lifetime != Lifetime::Unlimited || stat.owner.is_some())
+        };
+        if results.iter().any(may_expire) {
+            print::note("warning: the znode is not persistent, and its ACL ends with it");
+        }
         Ok(Some(results.iter().any(has_children)))
     }
 

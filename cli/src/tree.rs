@@ -12,7 +12,7 @@ use quorate::{
     Client, LimitName, List as ListRequest, OpError, Path, Stat,
     node::Consistency,
     service::Service,
-    tree::{ChildRange, Outcome},
+    tree::{ChildRange, Op, Outcome, Txn},
 };
 use serde_json::json;
 
@@ -69,9 +69,12 @@ impl Set {
         };
         let client = cluster.client()?;
         // Without a version, the command uses a put, which also creates the znode and its missing
-        // parents. `Client::set` does not.
+        // parents.
         match self.version {
-            Some(version) => drop(client.set(&self.path, data, Some(version)).wait()?),
+            Some(version) => {
+                let set = Op::Set { path: self.path, data: data.into(), version: Some(version) };
+                client.txn(Txn::new(set).lasting()).wait()?;
+            }
             None => Service::new(client).put(self.path.as_str(), data).wait()?,
         }
         Ok(())

@@ -150,7 +150,10 @@ impl<T> Completion<T> {
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
         match &mut self.source {
             Source::Ready(result) => result.take(),
-            Source::Pending(slot) => slot.state.lock().take(),
+            Source::Pending(slot) => {
+                let result = slot.state.lock().take();
+                result.or_else(|| self.fail_if_forked())
+            }
         }
     }
 
@@ -169,7 +172,20 @@ impl<T> Completion<T> {
         if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             *waker = Some(cx.waker().clone());
         }
-        Poll::Pending
+        if self.is_forked() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn is_forked(&self) -> bool {
+        self.loop_thread.as_ref().is_some_and(|thread| thread.is_forked())
+    }
+
+    /// Returns the error of a request that no thread of this process will answer.
+    fn fail_if_forked(&mut self) -> Option<Result<T, Error>> {
+        if self.is_done() || !self.is_forked() {
+            return None;
+        }
+        self.source = Source::Ready(None);
+        Some(Err(Error::Forked))
     }
 
     fn block(&self, timeout: Option<Duration>) {

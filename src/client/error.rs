@@ -88,7 +88,7 @@ pub enum Error {
          automatically: {0}"
     )]
     NotReleased(OpError),
-    /// A job has called [`Term::fail`](crate::service::Term::fail), and no
+    /// A job has returned an error or called [`Term::fail`](crate::service::Term::fail), and no
     /// [failure policy](crate::service::Service::with_failure_policy) restarts it. Fix the cause
     /// in the message, or set a policy.
     #[error("the job at {path} has failed: {}", message.escape_debug())]
@@ -214,6 +214,52 @@ pub enum Error {
         /// What the member waits for.
         why: String,
     },
+    /// A local copy is being loaded again, and may lack acknowledged writes. It catches up by
+    /// itself. Wait for its next change, or read the znodes.
+    #[error("the copy of {path} is behind, because it is being loaded again")]
+    #[non_exhaustive]
+    Behind {
+        /// The followed path.
+        path: Path,
+    },
+    /// A remote client cannot load a subtree, because its changes fill the connection. Follow a
+    /// smaller subtree, write less to it, or follow it on a member.
+    #[error(
+        "cannot load {path}: it changes faster than the connection carries, or the connection \
+         keeps breaking; follow a smaller subtree, write less to it, or follow it on a member"
+    )]
+    #[non_exhaustive]
+    ChangesTooFast {
+        /// The followed path.
+        path: Path,
+    },
+    /// An ACL hides znodes that a [`Mirror`](crate::service::Mirror) has shown. They still exist,
+    /// and keep their last values in the copy. Give the service `READ` on them again.
+    #[error(
+        "an ACL hides {}, so the mirror keeps the last known data; check the password and the ACL",
+        first_of(paths)
+    )]
+    #[non_exhaustive]
+    Hidden {
+        /// The hidden znodes, in the order of their paths.
+        paths: Vec<Path>,
+    },
+    /// The handle was created before a `fork`, and this is the child, which has none of the threads
+    /// that serve it. Fork first, and then start the member or the client.
+    #[error(
+        "this process was forked from the one that started the member or client, and lacks its \
+         threads; fork first, and start it afterwards"
+    )]
+    Forked,
+}
+
+/// Names the first of `paths`, and counts the others.
+fn first_of(paths: &[Path]) -> String {
+    match paths {
+        [] => "no znode".to_owned(),
+        [only] => only.to_string(),
+        [first, others @ ..] => format!("{first} and {} more", others.len()),
+    }
 }
 
 /// The reason why a node sends no more responses.
@@ -267,13 +313,14 @@ impl Error {
             Self::Request(error) => error.is_retryable(),
             Self::Closed { .. } => false,
             Self::Withheld | Self::Full { .. } | Self::NoRandomness { .. } => true,
-            Self::NotStarted { .. } => true,
+            Self::NotStarted { .. } | Self::Behind { .. } => true,
             Self::PlaceLost | Self::NotAcquired { .. } | Self::Contended { .. } => true,
             Self::WatchEnded(_) | Self::SessionOver { .. } | Self::Taken => false,
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
             Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,
             Self::Decode { .. } | Self::Encode { .. } | Self::NoThread { .. } => false,
-            Self::JobFailed { .. } => false,
+            Self::JobFailed { .. } | Self::Forked => false,
+            Self::ChangesTooFast { .. } | Self::Hidden { .. } => false,
         }
     }
 

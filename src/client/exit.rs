@@ -61,7 +61,8 @@ impl Drop for ExitHook {
         // The clients share one time limit (`close_wait`, about the time of a commit plus a
         // second), so that the delay of the exit does not grow with their number.
         let mut waited = Duration::ZERO;
-        for shared in clients {
+        // The child of a `fork` has none of their threads.
+        for shared in clients.iter().filter(|shared| !shared.signal.loop_thread().is_forked()) {
             let start = shared.clock.now();
             let (mut flushed, promise) = Completion::pair();
             shared.mailbox.call(Call::Flush(promise));

@@ -6,6 +6,7 @@
 use std::{
     pin::pin,
     sync::{Arc, Weak},
+    task::Poll,
     time::Duration,
 };
 
@@ -100,6 +101,25 @@ impl Client {
         self.shared.timers.is_stopped()
     }
 
+    /// Returns whether this process is the child of a `fork`, in which the host does not run.
+    pub(crate) fn is_forked(&self) -> bool {
+        self.signal().loop_thread().is_forked()
+    }
+
+    /// Turns the wait of a call into an error if the host does not run in this process.
+    pub(crate) fn fail_if_forked<T>(&self, poll: Poll<Result<T, Error>>) -> Poll<Result<T, Error>> {
+        if poll.is_pending() && self.is_forked() { Poll::Ready(Err(Error::Forked)) } else { poll }
+    }
+
+    /// Like [`block_on`](Self::block_on), for a call that fails if the host does not run in this
+    /// process.
+    pub(crate) fn block_on_call<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if self.is_forked() { Err(Error::Forked) } else { self.block_on(call) }
+    }
+
     /// Runs `future` on this thread. Panics if it waits for a host that needs this thread.
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.block_on_timeout(None, future).expect("it has no timeout")
@@ -119,6 +139,9 @@ impl Client {
     /// Blocks for the time that jobs get to end, and then until the sessions are closed or no write
     /// has completed for [`close_wait`](super::Shared::close_wait).
     pub(crate) fn close_services(&self) {
+        if self.is_forked() {
+            return;
+        }
         // A concurrent stop waits here until the services are closed.
         let _stop_guard = self.shared.services.stop_lock.lock();
         // This records that a shutdown is in progress, and since when, from which an anchor learns

@@ -20,6 +20,7 @@ use crate::{
         NodeGone,
         mailbox::Mailbox,
         state::{
+            contact::Contact,
             followed::FollowedCell,
             latency::WriteLatency,
             retried::RetriedRefusal,
@@ -72,8 +73,7 @@ pub(crate) struct Shared {
     pub(crate) write_latency: WriteLatency,
     /// The latest refusal that the host retried without telling a caller, for warnings.
     pub(crate) retried: RetriedRefusal,
-    /// The reason why a remote client has no member, as of the host's last tick.
-    pub(crate) failed_addresses: Mutex<Option<String>>,
+    pub(crate) contact: Contact,
     #[cfg(test)]
     pub(crate) test_hooks: super::state::test_hooks::TestHooks,
     /// The source of `Client::next_id`, which numbers services, contenders, followers and the like.
@@ -106,7 +106,7 @@ impl Shared {
             logger: Mutex::new(guarded_logger(default_logger())),
             write_latency: WriteLatency::default(),
             retried: RetriedRefusal::default(),
-            failed_addresses: Mutex::default(),
+            contact: Contact::default(),
             #[cfg(test)]
             test_hooks: Default::default(),
             followed: Mutex::default(),

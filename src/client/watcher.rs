@@ -82,7 +82,7 @@ impl Watcher {
 
     /// Polls for the next change. Returns `Ready(None)` after the watch has ended.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Changes, Error>>> {
-        match self.cell.poll_take(cx) {
+        match self.cell.poll_take(cx, self.mailbox.signal().loop_thread()) {
             Poll::Ready(next) => Poll::Ready(self.consume(next)),
             Poll::Pending => Poll::Pending,
         }
@@ -198,7 +198,7 @@ impl Observation {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Leadership, Error>>> {
-        self.cell.poll_take(cx)
+        self.cell.poll_take(cx, self.mailbox.signal().loop_thread())
     }
 }
 

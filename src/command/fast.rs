@@ -39,6 +39,9 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let TxnBody::One(step @ Step { needs_ephemeral: false, .. }) = txn.body() else {
         return None;
     };
+    if txn.has_sets_of_recipe() {
+        return None;
+    }
     // Each operation's protobuf message has a path, perhaps data, and then up to two varint fields,
     // which are pairs of a field number and a value.
     let (op_field, path, data, varints) = match &step.op {
@@ -77,10 +80,11 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         _ => return None,
     };
     let varints = || varints.into_iter().flatten();
-    // The two flags of a transaction: whether a ZooKeeper client has sent it, and whether it
-    // creates missing parents.
-    let zookeeper = u64::from(txn.is_for_zookeeper());
-    let creates_parents = u64::from(txn.creates_parents());
+    let flags = [
+        (TXN_ZOOKEEPER, txn.is_for_zookeeper()),
+        (TXN_CREATES_PARENTS, txn.creates_parents()),
+        (TXN_IS_LASTING, txn.is_lasting()),
+    ];
 
     // Each protobuf message is preceded by its length, so all lengths are computed first, from the
     // inside out.
@@ -88,7 +92,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         + data.map_or(0, |data| present_len(data))
         + varints().map(|(_, value)| number_len(value)).sum::<usize>();
     // A flag that is set takes a key and one byte.
-    let flags_len = 2 * (usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents()));
+    let flags_len = 2 * flags.iter().filter(|(_, is_set)| *is_set).count();
     let guard_len = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
     // `TXN_GUARDS` holds a list of protobuf messages, so the guard has a length prefix of its own.
     let guards_len = encoded_len_varint(guard_len as u64) + guard_len;
@@ -122,8 +126,9 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     for (field, value) in varints() {
         put_field(field << 3, value, out);
     }
-    put_number(TXN_ZOOKEEPER, zookeeper, out);
-    put_number(TXN_CREATES_PARENTS, creates_parents, out);
+    for (field, is_set) in flags {
+        put_number(field, is_set.into(), out);
+    }
     Some(())
 }
 
@@ -195,6 +200,7 @@ pub(super) fn session_txn(proto: &Bytes, length: usize) -> Option<Command> {
     let step = step(proto, &mut txn)?;
     let zookeeper = txn.flag(TXN_ZOOKEEPER)?;
     let creates_parents = txn.flag(TXN_CREATES_PARENTS)?;
+    let is_lasting = txn.flag(TXN_IS_LASTING)?;
     txn.end()?;
     let fence = match guards {
         Some(guards) => Some(fence(guards, &step.op)?),
@@ -205,6 +211,7 @@ pub(super) fn session_txn(proto: &Bytes, length: usize) -> Option<Command> {
         txn = txn.guard(fence);
     }
     let txn = if zookeeper { txn.for_zookeeper() } else { txn };
+    let txn = if is_lasting { txn.lasting() } else { txn };
     Some(Command::SessionTxn { session, epoch, seq, acked, txn })
 }
 
@@ -362,6 +369,7 @@ const TXN_ZOOKEEPER: u8 = 7;
 const TXN_PUT: u8 = 8;
 const TXN_DELETE_IF_PRESENT: u8 = 9;
 const TXN_CREATES_PARENTS: u8 = 10;
+const TXN_IS_LASTING: u8 = 14;
 const GUARD_CZXID: u8 = 4;
 const CREATE_MODE: u8 = 3;
 const CREATE_OPEN: u8 = 7;

@@ -54,6 +54,8 @@ pub(crate) fn txn_to_proto(txn: &Txn) -> proto::TxnRecord {
         creates_parents: txn.creates_parents(),
         ephemeral_steps: flagged.map(|(position, _)| position).collect(),
         is_of_application: false,
+        has_sets_of_recipe: txn.has_sets_of_recipe(),
+        is_lasting: txn.is_lasting(),
     }
 }
 
@@ -97,6 +99,12 @@ pub(crate) fn txn_from_proto(proto: Option<proto::TxnRecord>) -> Result<Txn, Com
     }
     if proto.zookeeper {
         txn = txn.for_zookeeper();
+    }
+    if proto.has_sets_of_recipe {
+        txn = txn.for_recipe();
+    }
+    if proto.is_lasting {
+        txn = txn.lasting();
     }
     let mut guards = proto.guards;
     while guards.has_remaining() {

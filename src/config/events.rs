@@ -1,4 +1,4 @@
-//! Forwarding of log records to `tracing`.
+//! Forwarding of log records to `tracing`, which passes them on to `log` if it has no subscriber.
 //!
 //! A `tracing` event has a fixed set of fields. Keys that are useful for filtering and searching
 //! become fields; all other key-value pairs are appended to the message.
@@ -30,8 +30,10 @@ struct Events;
 /// Emits a record as an event. This is a macro because `tracing` needs the level as a constant. The
 /// bindings must be in the order of [`NAMED`].
 macro_rules! event {
-    ($level:ident, $record:ident, $values:ident) => {
-        if tracing::enabled!(target: "quorate", tracing::Level::$level) {
+    ($level:ident, $log_level:ident, $record:ident, $values:ident) => {
+        if tracing::enabled!(target: "quorate", tracing::Level::$level)
+            || log::log_enabled!(target: "quorate", log::Level::$log_level)
+        {
             let mut fields = Fields::of($record, $values);
             let [member, peer, address, leader, term, index, why, socket] =
                 NAMED.map(|name| fields.take(name));
@@ -50,11 +52,11 @@ impl Drain for Events {
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
         match record.level() {
-            Level::Critical | Level::Error => event!(ERROR, record, values),
-            Level::Warning => event!(WARN, record, values),
-            Level::Info => event!(INFO, record, values),
-            Level::Debug => event!(DEBUG, record, values),
-            Level::Trace => event!(TRACE, record, values),
+            Level::Critical | Level::Error => event!(ERROR, Error, record, values),
+            Level::Warning => event!(WARN, Warn, record, values),
+            Level::Info => event!(INFO, Info, record, values),
+            Level::Debug => event!(DEBUG, Debug, record, values),
+            Level::Trace => event!(TRACE, Trace, record, values),
         }
         Ok(())
     }

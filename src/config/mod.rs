@@ -589,8 +589,7 @@ impl ConfigBuilder {
     /// Sets the logger.
     ///
     /// Every record includes the member id. Logging never affects the bytes that the member sends
-    /// or stores. By default, records are discarded, or forwarded to `tracing` if the feature of
-    /// that name is enabled.
+    /// or stores. By default, records go to `tracing` or `log`.
     pub fn logger(mut self, logger: Logger) -> Self {
         self.config.logger = logger;
         self

@@ -1,11 +1,12 @@
 //! Keeps followed paths up to date (docs/design/service.md, "Followers").
 //!
 //! When a follower's watch ends, the follower is loaded again before any further response is
-//! delivered.
+//! delivered, or its handles are told that it is behind (`loading`).
 //!
 //! The member reports the changes that an ACL hides from a watch (`access`).
 
 mod access;
+mod loading;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,8 @@ use crate::{
         Error, Shared,
         state::{
             feed::Feed,
-            followed::{FollowedCell, Freshness, Scope, Snapshot},
+            followed::{FollowedCell, Freshness, Scope},
+            snapshot::UnfinishedCopy,
             stream::Delivery,
         },
     },
@@ -29,10 +31,8 @@ use crate::{
     dispatch::routes::{Routes, Waiter, WatchOwner},
     id::Zxid,
     mutant::Mutant,
-    namespace::View,
     op::EventKind,
     path::Path,
-    remote::ZnodeEntry,
     request::{Caller, Consistency, Endpoint, Read, ReadOp, SubmitError, Ticket, WatchId},
     task::Notify,
 };
@@ -57,6 +57,8 @@ pub(super) struct Follows {
     retries: Vec<u64>,
     /// The groups that are to be loaded again, each with the due time.
     reloads: BTreeMap<u64, Duration>,
+    /// The snapshots that still hold a view of the tree, oldest first.
+    copies: Vec<UnfinishedCopy>,
     warnings: Warnings,
     /// The notifications for the changes in this batch of outputs.
     pending_wakeups: Vec<Notify>,
@@ -76,11 +78,14 @@ struct Group {
     watch: Option<WatchId>,
     /// The changes after the last snapshot, once there is one.
     feed: Option<Arc<Feed>>,
-    /// Whether the watch has caught up after its first snapshot. Until then, responses to a remote
-    /// client can overtake its events. On a member, this holds as soon as the group is loaded.
+    /// Whether the watch delivers its events before the responses that reflect them. On a member,
+    /// this holds as soon as the group is loaded.
     is_in_sync: bool,
     /// Whether a remote client has requested a new snapshot for the same watch.
     is_reloading: bool,
+    /// Set if the znodes have changed too fast for a load since the group was last in sync. It is
+    /// the earliest time for the next attempt.
+    outpaced_until: Option<Duration>,
     access: GroupAccess,
 }
 
@@ -95,6 +100,7 @@ impl Follows {
             barriers: BTreeMap::new(),
             retries: Vec::new(),
             reloads: BTreeMap::new(),
+            copies: Vec::new(),
             warnings: Warnings::default(),
             pending_wakeups: Vec::new(),
             has_caught_up: false,
@@ -211,23 +217,6 @@ impl Follows {
         }
     }
 
-    /// Replaces the state of a group with the znodes that a member has sent.
-    pub(super) fn load_znodes(&mut self, id: u64, zxid: Zxid, znodes: Vec<ZnodeEntry>) {
-        self.stop_merging(id);
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        group.load(zxid, Some(&Snapshot::Znodes(Arc::new(znodes))));
-        self.reloads.remove(&id);
-    }
-
-    /// Records that the watch of a group has caught up after its snapshot, and completes the calls
-    /// that wait for the first value.
-    pub(super) fn set_in_sync(&mut self, id: u64) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        if !mem::replace(&mut group.is_in_sync, true) {
-            group.complete_calls();
-        }
-    }
-
     /// Wakes the readers that wait for a change. This runs once for each batch of outputs, so that
     /// a reader is not woken for each transaction in it.
     pub(super) fn wake(&mut self) {
@@ -286,6 +275,9 @@ impl Follows {
     ) {
         self.forget_watch(id);
         self.arm(id, endpoint, routes);
+        if let Some(group) = self.groups.get(&id) {
+            group.publish_lag();
+        }
     }
 
     /// Handles a failed load. A new follower reports the error, and others keep their last value.
@@ -299,6 +291,7 @@ impl Follows {
         }
         if let Some(group) = self.groups.get_mut(&id) {
             group.set_has_reports(false);
+            group.publish_lag();
             for cell in group.cells.values() {
                 // Only the first result counts, so this does not affect a follower that has a
                 // value.
@@ -308,15 +301,16 @@ impl Follows {
         }
     }
 
-    /// Returns whether a retry or a reload is pending.
+    /// Returns whether a retry, a reload or a copy is pending.
     pub(super) fn waits_for_a_tick(&self) -> bool {
-        !(self.retries.is_empty() && self.reloads.is_empty())
+        !(self.retries.is_empty() && self.reloads.is_empty() && self.copies.is_empty())
     }
 
     /// Retries the loads that have failed, and starts the reloads that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let mut retry = mem::take(&mut self.retries);
-        retry.retain(|id| self.groups.contains_key(id));
+        self.retries.retain(|id| self.groups.contains_key(id));
+        let is_due = |id: &mut u64| self.groups[id].outpaced_until <= Some(routes.now);
+        let retry: Vec<u64> = self.retries.extract_if(.., is_due).collect();
         if self.has_caught_up && !endpoint.has_leader() {
             // Without a quorum no barrier can complete, and the local tree is the newest state that
             // can be known.
@@ -333,6 +327,7 @@ impl Follows {
             self.reloads.remove(&id);
             self.reload(id, endpoint, routes);
         }
+        self.advance_copies();
         self.repeat_warnings(routes.now);
     }
 
@@ -369,6 +364,7 @@ impl Follows {
             feed: None,
             is_in_sync: false,
             is_reloading: false,
+            outpaced_until: None,
         };
         self.groups.insert(id, group);
     }
@@ -405,6 +401,9 @@ impl Follows {
             cell.set_has_reports(group.access.has_reports);
             self.group_of.insert(id, to);
             group.cells.insert(id, cell);
+        }
+        if group.access.reload_deadline.is_some() {
+            group.publish_lag();
         }
     }
 
@@ -488,8 +487,7 @@ impl Follows {
                     self.access_reported(id, access, routes.now);
                 }
                 if let Some(view) = view {
-                    self.groups.get_mut(&id).expect("it was found above").load_view(view);
-                    self.reloads.remove(&id);
+                    self.load_view(id, view);
                 }
             }
             Err(error) => self.load_failed(id, error.into()),
@@ -501,42 +499,6 @@ impl Group {
     /// Returns a cell that stands for the path, scope and identities of all.
     fn any_cell(&self) -> &FollowedCell {
         self.cells.values().next().expect("a group has a cell")
-    }
-
-    /// Replaces the state with that of a member's own tree.
-    fn load_view(&mut self, view: View) {
-        let zxid = view.zxid();
-        let cell = self.any_cell();
-        let has_value = self.cells.values().any(|cell| cell.version() > 0);
-        if has_value && cell.is_hidden_in(&view) {
-            // The znode has become unreadable, so the last known value stays.
-            self.load(zxid, None);
-        } else {
-            let snapshot = cell.snapshot_of(view);
-            self.load(zxid, Some(&snapshot));
-        }
-        self.is_in_sync = true;
-        self.complete_calls();
-    }
-
-    /// Starts a new feed for the changes after `zxid`. Without a snapshot, the cells keep their
-    /// values.
-    fn load(&mut self, zxid: Zxid, snapshot: Option<&Snapshot>) {
-        let feed = Arc::new(Feed::after(zxid));
-        cost::count(Unit::Change, self.cells.len());
-        for cell in self.cells.values() {
-            cell.join(&feed, snapshot.cloned());
-        }
-        self.feed = Some(feed);
-        self.access.reload_deadline = None;
-        self.is_reloading = false;
-    }
-
-    /// Completes the calls that wait for the first value.
-    fn complete_calls(&self) {
-        for cell in self.cells.values() {
-            cell.set_loaded(Ok(()));
-        }
     }
 }
 

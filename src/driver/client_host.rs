@@ -100,8 +100,8 @@ impl ClientHost {
         Ok(host)
     }
 
-    /// Sets the logger of the client and its services. By default, logs are discarded, or go to
-    /// `tracing` if that feature is enabled.
+    /// Sets the logger of the client and its services. By default, records go to `tracing` or
+    /// `log`.
     #[must_use]
     pub fn logger(mut self, logger: Logger) -> Self {
         self.context.shared.set_logger(logger.clone());

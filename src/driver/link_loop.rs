@@ -173,6 +173,8 @@ impl LinkLoop {
             LinkEvent::Content { watch, zxid, nodes } => {
                 self.dispatcher.content(watch, zxid, nodes)
             }
+            LinkEvent::Behind(watch) => self.dispatcher.fell_behind(watch),
+            LinkEvent::ChangesTooFast(watch) => self.dispatcher.changes_too_fast(watch),
             LinkEvent::Access(watch, access) => self.dispatcher.route_access(watch, access),
             // The watch could not be registered.
             LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
@@ -198,6 +200,7 @@ impl HandleLoop for LinkLoop {
             self.link.tick();
             self.link.forget_abandoned_reads(|ticket| self.dispatcher.routes.is_abandoned(ticket));
             self.dispatcher.tick(&mut self.link);
+            self.shared.contact.set_failed_addresses(self.link.failed_addresses());
             // `give_up` fails the requests from before the given time. The link does that itself,
             // with more exact errors, so this timeout is 5% longer (`with_margin`).
             let timeout = with_margin(self.link.options.request_timeout);

@@ -93,7 +93,7 @@ impl Driver {
     /// Returns whether the node is running. If it has ended, [`stop`](Self::stop) returns the
     /// cause.
     pub fn is_running(&self) -> bool {
-        self.threads.as_ref().is_some_and(Threads::is_loop_running)
+        self.threads.as_ref().is_some_and(Threads::is_loop_running) && !self.client.is_forked()
     }
 
     /// Stops the node, completes all pending requests, and waits until its files and sockets are
@@ -110,6 +110,10 @@ impl Driver {
 
     /// Stops the member and waits for its threads. A second call does nothing.
     fn join(&mut self) -> Option<Ended> {
+        if self.client.is_forked() {
+            // The threads, and all that they own, are the parent's.
+            std::mem::forget(self.threads.take());
+        }
         // Closing the services blocks until the host has served them. That would never end on the
         // loop's own thread, where `may_wait` is `false`, and a simulated handle must not block at
         // all.

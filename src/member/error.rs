@@ -18,6 +18,10 @@ use crate::{
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum MemberError {
+    /// The member was started before a `fork`, and this is the child. The member goes on in the
+    /// parent. Fork first, and then start the member.
+    #[error("{}", crate::Error::Forked)]
+    Forked,
     /// An address is malformed. Write it as `host:port`.
     #[error("invalid address `{text}`: must be `host:port`, with a port from 0 to 65535")]
     Place {

@@ -11,7 +11,7 @@ use super::Member;
 use crate::{
     client::{Completion, Error},
     path::Path,
-    service::{Followed, Registration, Service, Term, WhileHeld},
+    service::{Followed, JobOutput, Registration, Service, Term, WhileHeld},
 };
 
 impl Deref for Member {
@@ -32,10 +32,11 @@ impl Member {
     }
 
     /// Runs a job whenever this instance is the leader. See [`Service::lead`].
-    pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
+    pub fn lead<F, J, O>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J, O::Value>
     where
         F: FnMut(Term) -> J,
-        J: Future,
+        J: Future<Output = O>,
+        O: JobOutput,
     {
         self.service.lead(path, job)
     }
@@ -45,11 +46,11 @@ impl Member {
     /// # Errors
     ///
     /// Fails as [`Service::lead_blocking`] does.
-    pub fn lead_blocking<T>(
+    pub fn lead_blocking<O: JobOutput>(
         &self,
         path: impl AsRef<str>,
-        job: impl FnMut(Term) -> T,
-    ) -> Result<T, Error> {
+        job: impl FnMut(Term) -> O,
+    ) -> Result<O::Value, Error> {
         self.service.lead_blocking(path, job)
     }
 

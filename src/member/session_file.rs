@@ -72,6 +72,7 @@ async fn close(client: Client, mut key: SessionKey, logger: Logger) {
 #[derive(Debug)]
 pub(super) struct SessionFile {
     file: File,
+    _lock: platform::FileLock,
     /// The kernel's boot id, and the device and inode of the file. Together they identify the lock.
     lock_id: Vec<u8>,
 }
@@ -80,7 +81,7 @@ impl SessionFile {
     /// Locks the file. Also returns the recorded session, if its owner held the same lock.
     pub(super) fn open(dir: &Path, boot_id: &[u8]) -> io::Result<(Self, Option<SessionKey>)> {
         let file = platform::file::open_private(&dir.join(NAME))?;
-        platform::file::lock(&file).map_err(|error| {
+        let lock = platform::FileLock::acquire(&file).map_err(|error| {
             let message =
                 format!("cannot lock {NAME}, which an earlier instance may hold: {error}");
             io::Error::new(error.kind(), message)
@@ -97,7 +98,7 @@ impl SessionFile {
         let mut contents = Vec::new();
         (&file).take(FILE_BYTES_MAX).read_to_end(&mut contents)?;
         let key = contents.strip_prefix(&lock_id[..]).and_then(decode);
-        Ok((Self { file, lock_id }, key))
+        Ok((Self { file, _lock: lock, lock_id }, key))
     }
 
     /// Replaces the contents. They are not synced, because they are void after a reboot.

@@ -1,7 +1,6 @@
 //! The initial contents that are sent to a remote client that follows part of the tree.
 
 use crate::{
-    id::Zxid,
     namespace::{View, walk::Walk},
     op::{Content, Filter},
     path::Path,
@@ -28,11 +27,6 @@ impl Contents {
             }
         };
         Self { view, top: Some(top), below }
-    }
-
-    /// Returns the zxid of the view.
-    pub(crate) fn zxid(&self) -> Zxid {
-        self.view.zxid()
     }
 }
 

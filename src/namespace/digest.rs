@@ -60,11 +60,13 @@ impl Fingerprint {
     /// Returns the same value before and after `txn` has been encoded for the log.
     pub(super) fn of(txn: &Txn) -> Self {
         let hash = of_simple_write(txn).unwrap_or_else(|| {
-            // Two options are left out, because members add or remove them at submission, by the
-            // rules in force. A retry after an upgrade may thus differ from its original.
+            // Options are left out if members add or remove them at submission, or if a member of
+            // 0.9 drops them. A retry after an upgrade may thus differ from its original.
             let proto = TxnRecord {
                 creates_parents: false,
                 ephemeral_steps: Vec::new(),
+                has_sets_of_recipe: false,
+                is_lasting: false,
                 ..txn_to_proto(txn)
             };
             let mut hash = Hash::new(Kind::EncodedTxn);

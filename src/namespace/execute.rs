@@ -1,6 +1,8 @@
 //! Transaction execution: checks the guards, then applies the operations atomically at one zxid
 //! (docs/design/tree.md, "One transaction").
 
+mod lifetimes;
+
 use std::time::Duration;
 
 use crate::{
@@ -133,6 +135,10 @@ struct Run<'a> {
     zookeeper: bool,
     /// Whether each create first creates its missing parents, as containers. Recipes ask for that.
     creates_parents: bool,
+    /// Whether the values of puts and sets must stay until they are deleted.
+    is_lasting: bool,
+    /// Whether its sets leave a transient container as it is.
+    has_sets_of_recipe: bool,
     /// The zxid and the times that all changes of the transaction get.
     at: Stamp,
     /// Znodes that the remaining operations may remove as subtrees or ranges, count for a new quota
@@ -168,6 +174,8 @@ impl<'a> Run<'a> {
             actor,
             zookeeper: txn.is_for_zookeeper(),
             creates_parents,
+            is_lasting: txn.is_lasting() && at.rules.has_lasting_writes,
+            has_sets_of_recipe: txn.has_sets_of_recipe(),
             at,
             nodes_left,
             parent_path_bytes: 0,
@@ -233,8 +241,8 @@ impl<'a> Run<'a> {
             }
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
-                let set =
-                    state.tree.set(path.clone(), data, DataWrite::Set { version }, who, self.at)?;
+                let write = (self.write_of_set(path)?, version);
+                let set = self.state.tree.set(path.clone(), data, write, who, self.at)?;
                 Ok(self.record_write(set))
             }
             Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
@@ -254,7 +262,8 @@ impl<'a> Run<'a> {
             Op::SetAcl { path, acl, .. } => {
                 let set = state.tree.set_acl(path, acl, version, who, self.at)?;
                 *self.acls_replaced = self.at.zxid;
-                Ok(self.record_write(set))
+                let outcome = self.record_write(set);
+                Ok(self.keep_container(path).map_or(outcome, |stat| Outcome::AclSet { stat }))
             }
             Op::Grant { ttl } => self.grant(*ttl),
             Op::Revoke { lease } => self.revoke(*lease),
@@ -297,6 +306,9 @@ impl<'a> Run<'a> {
         }
         if let Some(change) = set {
             self.record_write((Outcome::QuotaSet, change));
+        }
+        if quota.is_some() {
+            self.keep_container(path);
         }
         Ok(Outcome::QuotaSet)
     }
@@ -444,10 +456,10 @@ impl<'a> Run<'a> {
 
     /// Sets the data of a znode, and its TTL if `mode` has one, or creates it in `mode`.
     fn put(&mut self, path: &Path, data: &[u8], mode: CreateMode) -> Result<Outcome, OpError> {
+        let mut write = self.lasting_write(path)?.unwrap_or(DataWrite::Put);
         let who = &self.actor.who;
         let Frozen { tree, parameters, .. } = &mut *self.state;
         if let Some(znode) = tree.get(path.as_str()) {
-            let mut write = DataWrite::Put;
             if let lifetime @ Lifetime::Ttl(ttl) = mode.lifetime() {
                 write = DataWrite::PutWithTtl(ttl);
                 // A TTL deletes the znode, so the write permission alone must not set one.
@@ -455,7 +467,7 @@ impl<'a> Run<'a> {
                     tree.require_delete(path.as_str(), who)?;
                 }
             }
-            let set = tree.set(path.clone(), Some(data), write, who, self.at)?;
+            let set = tree.set(path.clone(), Some(data), (write, None), who, self.at)?;
             return Ok(self.record_write(set));
         }
         let budget =

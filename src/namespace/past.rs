@@ -211,15 +211,15 @@ impl fmt::Debug for Diff {
 /// A znode that differs between two zxids, as a [`Diff`] or a mirror of a subtree reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Difference {
+pub struct Difference<Z = Content> {
     /// The path of the znode.
     pub path: Path,
     /// The kind of difference.
     pub kind: DifferenceKind,
     /// The znode at the first zxid, if it existed.
-    pub before: Option<Content>,
+    pub before: Option<Z>,
     /// The znode at the second zxid, if it existed.
-    pub after: Option<Content>,
+    pub after: Option<Z>,
 }
 
 /// The way in which a znode differs between two zxids.

@@ -49,6 +49,10 @@ pub(super) struct Rules {
     pub(super) deletes_positions: bool,
     /// A cluster that gets these rules before its first write starts its zxids at the wall clock.
     pub(super) starts_zxids_at_clock: bool,
+    /// A [lasting](crate::Txn::lasting) write removes a TTL, and fails on an ephemeral znode.
+    pub(super) has_lasting_writes: bool,
+    /// A user's value, ACL or quota makes a transient container persistent.
+    pub(super) keeps_written_containers: bool,
 }
 
 impl Rules {
@@ -74,6 +78,8 @@ impl Rules {
             reaps_unused: release >= Release::V0_9,
             deletes_positions: release >= Release::V0_9,
             starts_zxids_at_clock: release >= Release::V0_10,
+            has_lasting_writes: release >= Release::V0_10,
+            keeps_written_containers: release >= Release::V0_10,
         }
     }
 }

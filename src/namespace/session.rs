@@ -349,6 +349,7 @@ fn error_bytes(error: &OpError) -> u64 {
         | OpError::NotEmpty { path, .. }
         | OpError::NoChildrenForEphemerals { path }
         | OpError::NotRebuildable { path }
+        | OpError::Ephemeral { path }
         | OpError::NoAuth { path, .. }
         | OpError::InvalidAcl { path }
         | OpError::Quota { path, .. }

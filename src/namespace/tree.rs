@@ -193,7 +193,7 @@ impl Tree {
         &mut self,
         path: Path,
         data: Option<&[u8]>,
-        write: DataWrite,
+        (write, version): (DataWrite, Option<u64>),
         who: &Identities,
         at: Stamp,
     ) -> Result<(Outcome, Change), OpError> {
@@ -201,9 +201,7 @@ impl Tree {
         // each step of a copy-on-write path.
         let znode = self.existing(&path)?;
         znode.require(path.as_str(), who, Rights::WRITE)?;
-        if let DataWrite::Set { version } = write {
-            znode.check_version(&path, version, who)?;
-        }
+        znode.check_version(&path, version, who)?;
         let bytes = data.map_or(0, <[u8]>::len);
         let growth = bytes.saturating_sub(znode.data().len());
         self.check_quotas(path.as_str(), quota::data_usage(growth), who)?;

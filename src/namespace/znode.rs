@@ -185,14 +185,15 @@ impl Znode {
         if has_ttl && !Mutant::RewriteForgotten.active() {
             attributes.restart_lifetime(at.clock_us);
         }
-        // A put asks for a znode that stays, but an empty container would be deleted.
-        let makes_persistent =
-            write == DataWrite::Put && attributes.lifetime() == Lifetime::Container;
-        if makes_persistent && !Mutant::PutKeepsContainer.active() {
-            attributes.set_lifetime(Lifetime::Unlimited, 0);
-        }
-        if let DataWrite::PutWithTtl(ttl) = write {
-            attributes.set_lifetime(Lifetime::Ttl(ttl), at.clock_us);
+        let is_container = attributes.lifetime() == Lifetime::Container;
+        match write {
+            // A put asks for a znode that stays, but an empty container would be deleted.
+            DataWrite::Put if is_container && !Mutant::PutKeepsContainer.active() => {
+                attributes.set_lifetime(Lifetime::Unlimited, 0);
+            }
+            DataWrite::Persistent => attributes.set_lifetime(Lifetime::Unlimited, 0),
+            DataWrite::PutWithTtl(ttl) => attributes.set_lifetime(Lifetime::Ttl(ttl), at.clock_us),
+            DataWrite::Set | DataWrite::Put => {}
         }
         Value::new(path, attributes, data)
     }
@@ -437,10 +438,12 @@ impl Attributes {
 /// The operation that replaces the data of a znode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DataWrite {
-    /// Keeps the lifetime. If `version` is given, the znode must have that version.
-    Set { version: Option<u64> },
+    /// Keeps the lifetime.
+    Set,
     /// Makes a container persistent.
     Put,
+    /// Makes a container or a TTL znode persistent.
+    Persistent,
     /// Gives the znode this TTL.
     PutWithTtl(Duration),
 }

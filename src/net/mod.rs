@@ -9,6 +9,7 @@ mod blocking_task;
 #[cfg(any(feature = "tcp", feature = "zookeeper"))]
 mod descriptors;
 mod event_loop;
+mod listening;
 mod log_limiter;
 #[cfg(feature = "tcp")]
 mod sealed;
@@ -19,6 +20,7 @@ pub(crate) use blocking_task::BlockingTask;
 #[cfg(any(feature = "tcp", feature = "zookeeper"))]
 pub(crate) use descriptors::{DescriptorBudget, is_kept_for_others};
 pub(crate) use event_loop::{EventLoop, LoopHandle, NextTurn, Registration, Service, ServiceWaker};
+pub(crate) use listening::ListeningSocket;
 pub(crate) use log_limiter::LogRateLimiter;
 #[cfg(feature = "tcp")]
 pub(crate) use sealed::{Sealed, TAG_BYTES};

@@ -55,6 +55,16 @@ pub enum OpError {
         /// The path of the ephemeral parent.
         path: Path,
     },
+    /// The value of a `put` must stay, but the znode ends with its session or lease. Use another
+    /// path, or change the znode's value with `update` or [`Op::Set`](crate::Op::Set).
+    #[error(
+        "{path} is ephemeral, so a value that is put there would end with its session; use another \
+         path, or `update` to change the value of the ephemeral znode"
+    )]
+    Ephemeral {
+        /// The path of the ephemeral znode.
+        path: Path,
+    },
     /// A cluster with an anchor could lose this value or ACL. List the subtree as rebuildable, or
     /// use founders with disks. A member that already has the znode refuses the request instead,
     /// with [`SubmitError::NotRebuildable`](crate::error::SubmitError::NotRebuildable).

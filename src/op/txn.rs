@@ -179,8 +179,10 @@ pub struct Txn {
     internal: bool,
     /// See [`with_parents`](Self::with_parents).
     creates_parents: bool,
-    /// See [`for_recipe`](Self::for_recipe). It is not part of the log.
+    /// See [`for_recipe`](Self::for_recipe). The log has it only if the transaction has a set.
     is_for_recipe: bool,
+    /// See [`lasting`](Self::lasting).
+    is_lasting: bool,
 }
 
 /// The operations of a transaction.
@@ -330,6 +332,7 @@ impl Txn {
             internal: false,
             creates_parents: false,
             is_for_recipe: false,
+            is_lasting: false,
         }
     }
 
@@ -350,6 +353,24 @@ impl Txn {
     /// that a cluster with an anchor accepts it at any path.
     pub(crate) fn for_recipe(self) -> Self {
         Self { is_for_recipe: true, ..self }
+    }
+
+    /// Returns whether a recipe sets a value. Unlike a user's set, that does not make a transient
+    /// container persistent.
+    pub(crate) fn has_sets_of_recipe(&self) -> bool {
+        self.is_for_recipe && self.ops().any(|op| matches!(op, Op::Set { .. }))
+    }
+
+    /// Makes the values of puts and sets stay until they are deleted: their znodes become
+    /// persistent, and an ephemeral one is refused. The rules before 0.10 ignore this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasting(self) -> Self {
+        Self { is_lasting: true, ..self }
+    }
+
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.is_lasting
     }
 
     /// Returns whether the data is the application's, which neither a recipe nor a member restores.
@@ -379,6 +400,27 @@ impl Txn {
                 Path::sequential_prefix(path.as_str())?;
             } else {
                 Path::new(path.as_str())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the depth of the znodes that the transaction may create. Only a member that submits
+    /// it does that, because older logs may have deeper paths.
+    pub(crate) fn check_depth(&self) -> Result<(), PathError> {
+        for op in self.ops() {
+            let path = match op {
+                Op::Create { path, .. } => path.as_str(),
+                Op::Put { path, .. } | Op::PutLeased { path, .. } | Op::PutWithTtl { path, .. } => {
+                    path.as_str()
+                }
+                _ => continue,
+            };
+            if path.len() > Path::DEPTH_MAX {
+                let depth = path.matches('/').count();
+                if depth > Path::DEPTH_MAX {
+                    return Err(PathError::TooDeep { depth });
+                }
             }
         }
         Ok(())

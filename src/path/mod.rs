@@ -3,10 +3,13 @@
 //! The rules are those of ZooKeeper (Programmer's Guide, "The ZooKeeper Data Model"; `PathUtils`).
 
 mod key;
+mod subtrees;
 
 use std::{borrow::Borrow, fmt, ops::Range, str, sync::Arc};
 
 use thiserror::Error;
+
+pub(crate) use self::subtrees::SubtreeRoots;
 
 /// A validated, absolute, `/`-separated znode path. Cloning is cheap.
 ///
@@ -24,6 +27,8 @@ pub struct Path(Arc<str>);
 impl Path {
     /// The maximum length of a path, in bytes.
     pub const BYTES_MAX: usize = 65_535;
+    /// The most levels of a path at which a znode can be created.
+    pub const DEPTH_MAX: usize = 1_024;
 
     /// Returns the root path, `/`.
     pub fn root() -> Self {
@@ -284,6 +289,12 @@ pub enum PathError {
         at: usize,
         /// The code point of the character.
         character: u32,
+    },
+    /// A znode cannot be created at a path with this many levels. Use a flatter path.
+    #[error("path has {depth} levels, and may have at most {}; use a flatter one", Path::DEPTH_MAX)]
+    TooDeep {
+        /// The number of levels.
+        depth: usize,
     },
     /// The path is not valid UTF-8.
     #[error("path must be valid UTF-8 (invalid at byte {at})")]

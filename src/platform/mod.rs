@@ -25,6 +25,51 @@ use self::windows as os;
 #[cfg(not(any(unix, windows)))]
 compile_error!("quorate's features need Unix or Windows: set `default-features = false`");
 
+mod lock;
+
+pub(crate) use lock::FileLock;
 pub(crate) use os::file;
 #[cfg(feature = "driver")]
 pub(crate) use os::{net, system};
+
+/// The process that has created a thread, a lock or a socket. After a `fork`, the child has a copy
+/// of this value, but lacks the thread, and shares the lock or the socket with its parent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Creator(u32);
+
+impl Creator {
+    pub(crate) fn current() -> Self {
+        Self(std::process::id())
+    }
+
+    /// Returns whether this runs in a child of the creator.
+    pub(crate) fn is_forked(self) -> bool {
+        self.0 != std::process::id()
+    }
+}
+
+/// The numbers that a file system reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+}
+
+impl Space {
+    /// Returns the free space, or `None` for a file system without a size, such as ramfs and many
+    /// that run in user space.
+    pub(crate) fn known_free_bytes(self) -> Option<u64> {
+        (self.total_bytes > 0).then_some(self.free_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Space;
+
+    #[test]
+    fn only_a_file_system_with_a_size_can_be_full() {
+        assert_eq!(Space { free_bytes: 0, total_bytes: 0 }.known_free_bytes(), None);
+        assert_eq!(Space { free_bytes: 0, total_bytes: 1 }.known_free_bytes(), Some(0));
+    }
+}

@@ -348,7 +348,9 @@ impl Contender {
                 Action::Submit(creation::join(self.layout, &self.path, prefix, &self.data)?)
             }
             Phase::Parents(levels) => {
-                Action::Submit(creation::parent(self.layout, &self.path, *levels)?.into())
+                // With the flag, a container counts as that of a recipe.
+                let parent = creation::parent(self.layout, &self.path, *levels)?;
+                Action::Submit(Txn::new(parent).with_parents(true))
             }
             Phase::Finding { after, at_least, .. } => self.list_request(after.clone(), *at_least),
             Phase::Adopting(path, at_least) => {

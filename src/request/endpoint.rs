@@ -123,12 +123,6 @@ pub(crate) trait Endpoint {
     /// takes effect without a leader.
     fn has_leader(&self) -> bool;
 
-    /// Returns the addresses that a remote client has tried, each with its error, while it has no
-    /// usable member.
-    fn failed_addresses(&self) -> Option<&str> {
-        None
-    }
-
     /// Returns the earliest expiry of a lease that was requested at `asked`, on the same clock as
     /// `asked`, which is that of the handles. The result allows for a leader whose clock runs
     /// faster, and so ends the lease before `asked + ttl`.

@@ -5,7 +5,7 @@
 //! [`JobFailure`] and chooses the delay of the restart.
 
 use std::{
-    any::{Any, type_name},
+    any::Any,
     fmt,
     panic::resume_unwind,
     sync::{Arc, Weak},
@@ -29,9 +29,10 @@ use crate::{
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
 /// [`Service::with_failure_policy`].
 ///
-/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). The job of a partition also
-/// fails if it returns although it was not asked to stop. The delay doubles with each
-/// [consecutive failure](JobFailure::failures), by default [from 100 ms to 30 s](Self::delays).
+/// A job fails if it [returns an `Err`](super::JobOutput), panics or calls
+/// [`Term::fail`](super::Term::fail). The job of a partition also fails if it returns although it
+/// was not asked to stop. The delay doubles with each [consecutive failure](JobFailure::failures),
+/// by default [from 100 ms to 30 s](Self::delays).
 ///
 /// ```
 /// use std::time::Duration;
@@ -46,7 +47,7 @@ use crate::{
 pub struct FailurePolicy {
     report: Arc<dyn Fn(&JobFailure) + Send + Sync>,
     pub(super) run_timeout: Option<Duration>,
-    pub(super) run_attempts: u32,
+    pub(super) run_attempts: Option<u32>,
     first_delay: Duration,
     longest_delay: Duration,
 }
@@ -69,8 +70,6 @@ pub struct JobFailure {
     pub failures: u32,
     /// The time after which the job may start again. It is zero after the last attempt of a run.
     pub delay: Duration,
-    /// Whether the job has returned a `Result`, whose error this report cannot show.
-    pub(crate) has_lost_result: bool,
 }
 
 /// The cause of a [`JobFailure`].
@@ -83,11 +82,9 @@ pub enum FailureCause {
         /// The message of the panic.
         message: String,
     },
-    /// The job of a partition has returned although it was not asked to stop. Its output is
-    /// discarded, even if it is an error. To report that error, use
-    /// [`Term::fail_on_error`](super::Term::fail_on_error).
+    /// The job of a partition has returned without an error, although it was not asked to stop.
     Returned,
-    /// The job has called [`Term::fail`](super::Term::fail).
+    /// The job has returned an error, or called [`Term::fail`](super::Term::fail).
     #[non_exhaustive]
     Failed {
         /// The text of the error.
@@ -104,7 +101,7 @@ pub enum FailureCause {
 /// The reason why a term has ended with a failure.
 pub(super) enum TermFailure {
     Panic(Payload),
-    /// The job has called `Term::fail` with this message.
+    /// The job has returned an error, or called `Term::fail`, with this message.
     Error(String),
     /// A scheduled run has exceeded the timeout of its policy.
     Timeout,
@@ -122,8 +119,6 @@ pub(super) struct JobSupervisor {
     logger: Logger,
     /// The service in which failures are published for `quorate jobs`. The call keeps it alive.
     service: Weak<Inner>,
-    /// Whether the output of the jobs is a `Result`.
-    returns_result: bool,
 }
 
 /// Identifies the failed job among the jobs of a call.
@@ -149,7 +144,7 @@ impl FailurePolicy {
         Self {
             report: Arc::new(move |failure| guarded(|| report(failure))),
             run_timeout: None,
-            run_attempts: 10,
+            run_attempts: None,
             first_delay: DELAY_MIN,
             longest_delay: DELAY_MAX,
         }
@@ -167,7 +162,6 @@ impl FailurePolicy {
     /// use std::time::Duration;
     /// use quorate::service::FailurePolicy;
     /// let minute = Duration::from_secs(60);
-    /// // The ten attempts of a scheduled run span 151 minutes.
     /// let patient = FailurePolicy::restart(|why| eprintln!("{why}")).delays(minute, 30 * minute);
     /// ```
     pub fn delays(self, first: Duration, longest: Duration) -> Self {
@@ -189,14 +183,16 @@ impl FailurePolicy {
 
     /// Sets the number of attempts in the whole cluster after which a due time of a
     /// [schedule](Service::schedule) is [given up](FailureCause::GivenUp). It must be at least 1.
-    /// Default: 10, whose default [delays](Self::delays) add up to 51 s.
+    ///
+    /// By default, a run gets ten attempts. If it fails or times out, it gets more, until the next
+    /// due time or until ten attempts in a row have crashed.
     ///
     /// An attempt counts when it starts, which costs a write. So it also counts if its process
     /// crashes or loses its lease. It does not count if a shutdown or a drain ends the run, or if
     /// the future of the call is dropped.
     /// An [at-most-once](super::Schedule::at_most_once) time gets one attempt.
     pub fn run_attempts(self, attempts: u32) -> Self {
-        Self { run_attempts: attempts, ..self }
+        Self { run_attempts: Some(attempts), ..self }
     }
 
     /// Returns the delay after this many consecutive failures.
@@ -234,11 +230,7 @@ impl fmt::Display for JobFailure {
             let delay = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
             write!(f, "; it restarts in {delay:?}")?;
         }
-        f.write_str(")")?;
-        if self.has_lost_result {
-            f.write_str(LOST_RESULT)?;
-        }
-        Ok(())
+        f.write_str(")")
     }
 }
 
@@ -319,12 +311,7 @@ impl JobSupervisor {
         // Create the counter at 0 now, because an alert misses an increase that is also the first
         // sample.
         meter.add(&FAILURES, None, 0);
-        Self { policy, path: path.clone(), meter, logger, service, returns_result: false }
-    }
-
-    /// Sets whether the output of the jobs [is a `Result`](is_result).
-    pub(super) fn returning_result(self, returns_result: bool) -> Self {
-        Self { returns_result, ..self }
+        Self { policy, path: path.clone(), meter, logger, service }
     }
 
     /// Reports a failure of a job that had run for `ran_for`. Returns the delay of its restart.
@@ -357,7 +344,6 @@ impl JobSupervisor {
         };
         let metric = if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES };
         self.meter.increment(metric);
-        let has_lost_result = self.returns_result && cause == FailureCause::Returned;
 
         // Only a scheduled run has a due time. Its schedule stores the failure in its own list of
         // runs.
@@ -367,36 +353,16 @@ impl JobSupervisor {
                     Some(partition) => FailedJob::Partition(partition),
                     None => FailedJob::Leader,
                 };
-                let mut message = cause.summary();
-                if has_lost_result {
-                    message.push_str(LOST_RESULT);
-                }
-                let failure = LastFailure::new(&service.client, failures, &message);
+                let failure = LastFailure::new(&service.client, failures, &cause.summary());
                 failure.publish_in(&service, &self.path, job, delay);
             }
         }
 
         let path = self.path.clone();
-        let failure = JobFailure { path, partition, due, cause, failures, delay, has_lost_result };
+        let failure = JobFailure { path, partition, due, cause, failures, delay };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
         (self.policy.report)(&failure);
     }
-}
-
-/// Returns whether `T` is a `Result`.
-///
-/// The output of a job may have any type and may borrow, so it can be neither downcast nor
-/// formatted. The name of its type is good enough to choose a message, and decides nothing else.
-pub(super) fn is_result<T>() -> bool {
-    type_name::<T>().split('<').next() == type_name::<Result<(), ()>>().split('<').next()
-}
-
-/// Logs that a job that would otherwise run for ever has ended its call with a `Result`. The call
-/// is often spawned, and its output dropped. This is no warning, because the result may be `Ok`.
-pub(super) fn log_returned_result(service: &Service, path: &Path) {
-    slog::info!(service.client().shared().logger(), "a job has returned a `Result` to its caller, \
-        and no longer runs on this instance: an error is reported as a failure only with \
-        `Term::fail_on_error`"; "path" => %path);
 }
 
 /// Returns the default delay after this many consecutive failures.
@@ -416,10 +382,6 @@ pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     FailureCause::Panicked { message: text.unwrap_or("a value that is not a string").to_owned() }
 }
-
-/// The end of the report of a job whose `Result` is discarded.
-pub(super) const LOST_RESULT: &str = "; its `Result` is discarded: to see its error, wrap the job \
-    in `Term::fail_on_error` or `fail_on_error_blocking`";
 
 const FAILURES: Metric =
     Metric::new("quorate_job_failures_total", "jobs that have failed under a failure policy");

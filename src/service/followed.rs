@@ -5,6 +5,8 @@
 //! snapshots and changes in a [`FollowedCell`]. A handle applies them to its own copy when it is
 //! read.
 
+pub(super) mod reader;
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -20,6 +22,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::reader::Reader;
 use super::{
     Registration, Service,
     hidden::CheckedZnode,
@@ -39,14 +42,15 @@ use crate::{
 
 /// A local copy of a value, a subtree or a list of registrations that stays up to date.
 ///
-/// [`latest`](Self::latest) returns it without a request. It reflects every write that was
-/// acknowledged through the same member or remote client; other writes arrive shortly after they
-/// commit. During a partition, or while the member rejoins, the last known value stays.
+/// [`latest`](Self::latest) returns it without a request. Unless [`error`](Self::error) says
+/// otherwise, it reflects every write that was acknowledged through the same member or remote
+/// client; other writes arrive shortly after they commit. During a partition or a reload, the last
+/// known value stays.
 ///
 /// [`changed`](Self::changed), [`next_timeout`](Self::next_timeout) and the iterator wait for a
 /// value that this handle has not seen, starting with the initial one. A slow reader skips to the
 /// newest value, and a reported value may equal the previous one. Each clone keeps track of what it
-/// has seen.
+/// has seen. While the copy is [behind](Error::Behind), these calls wait.
 ///
 /// Handles that follow the same path with the same identities share one watch, so a write does not
 /// take longer with their number. A handle updates its copy only when it is read.
@@ -61,14 +65,11 @@ use crate::{
 /// # }
 /// ```
 ///
-/// Znodes that the service may not read appear as absent. One that has become unreadable keeps its
-/// last value, or drops out when the copy is reloaded. While the followed path itself is
-/// unreadable, [`error`](Self::error) and a warning in the log say so. The copy is brought up to
-/// date when the permission returns. If an unreadable znode is deleted, the copy drops it within
-/// about 5 s, or once the followed path is readable again.
+/// Znodes that the service could never read appear as absent. One that has become unreadable keeps
+/// its last value until it is readable again, or until about 5 s after its deletion. While the
+/// followed path itself is unreadable, [`error`](Self::error) and a warning in the log say so.
 ///
-/// A follower causes no work while the tree does not change. The exception is a remote client whose
-/// member runs a release before 0.9: it then looks for denials and hidden deletions every 10 s.
+/// A follower causes no work while the tree does not change, unless it keeps unreadable znodes.
 pub struct Followed<T> {
     source: Arc<Source>,
     /// Computes the value from the followed znodes.
@@ -83,11 +84,17 @@ pub struct Followed<T> {
 
 /// The state that the clones of a handle share.
 struct Source {
-    /// The changes that the host has recorded, and that are not applied to `znodes` yet.
+    /// The changes that the host has recorded, and that are not applied to `copy` yet.
     cell: Arc<FollowedCell>,
     client: Client,
-    /// The copy of the znodes as of the last read.
-    znodes: Mutex<Snapshots>,
+    copy: Mutex<LocalCopy>,
+}
+
+/// The znodes as of the last read.
+#[derive(Default)]
+struct LocalCopy {
+    znodes: Snapshots,
+    reader: Reader,
 }
 
 /// # Following values
@@ -102,7 +109,7 @@ impl Service {
     /// # Errors
     ///
     /// Fails if `path` is invalid, the member has stopped or has too many watches, or a remote
-    /// client times out.
+    /// client times out or [cannot keep up](Error::ChangesTooFast).
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -261,7 +268,7 @@ impl<T> Followed<T> {
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
         client.signal().request_turn();
 
-        let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
+        let source = Source { cell, client: client.clone(), copy: Mutex::default() };
         let subscription = Subscription::default();
         Self {
             source: Arc::new(source),
@@ -278,9 +285,14 @@ impl<T> Followed<T> {
         self.read().0
     }
 
-    /// Returns the error while an ACL denies reading the followed path, as after a wrong password,
-    /// while the member has no room for its watch, or once the member has stopped.
-    /// [`latest`](Self::latest) is then empty or outdated.
+    /// Returns the reason why [`latest`](Self::latest) may be empty or outdated:
+    ///
+    /// - An ACL denies reading the followed path, as after a wrong password.
+    /// - The member has had no leader for some seconds, or the remote client finds no member.
+    /// - The copy [is being loaded again](Error::Behind), or [cannot be](Error::ChangesTooFast).
+    /// - The member has no room for its watch, or has stopped.
+    ///
+    /// After `None`, `latest` has the writes that were acknowledged before this call.
     ///
     /// A denial that exists at the start is reported from the first value on, and a later one as
     /// promptly as a change of the data. It does not complete [`changed`](Self::changed).
@@ -295,7 +307,10 @@ impl<T> Followed<T> {
     /// # Ok(()) }
     /// ```
     pub fn error(&self) -> Option<Error> {
-        self.source.cell.ended().or_else(|| self.source.cell.denial())
+        self.host_error().or_else(|| {
+            let is_checking = self.apply_changes().0.reader.is_checking();
+            is_checking.then(|| Error::Behind { path: self.source.cell.path.clone() })
+        })
     }
 
     /// Returns the newest value without waiting, and marks it as seen.
@@ -344,12 +359,33 @@ impl<T> Followed<T> {
         (&self.source.cell, &self.source.client)
     }
 
+    /// Returns the reason why there will be no more changes.
+    pub(super) fn ended(&self) -> Option<Error> {
+        let (cell, client) = self.parts();
+        cell.ended().or_else(|| client.is_forked().then_some(Error::Forked))
+    }
+
+    /// Returns the reason why the host records no changes, or not all of them.
+    pub(super) fn host_error(&self) -> Option<Error> {
+        let (cell, client) = self.parts();
+        let shared = client.shared();
+        let lost_contact = || shared.contact.error(shared.clock.now()).map(Error::from);
+        self.ended().or_else(|| cell.denial()).or_else(lost_contact).or_else(|| cell.lag())
+    }
+
     /// Returns the value if it is newer than version `seen`, or the error that has ended it.
     fn newer_than(&self, seen: u64) -> Option<Result<T, Error>> {
         let cell = &self.source.cell;
         // The end is read before the version, so that a last change in between is still reported.
-        let ended = cell.ended();
-        if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
+        let ended = self.ended();
+        if cell.version() > seen && cell.lag().is_none() {
+            let (copy, version) = self.apply_changes();
+            if !copy.reader.is_checking() {
+                self.seen.fetch_max(version, Ordering::AcqRel);
+                return Some(Ok((self.select)(copy.znodes.current())));
+            }
+        }
+        ended.map(Err)
     }
 
     /// Polls for the next item of the stream, which ends after its first error.
@@ -393,8 +429,8 @@ impl<T> Followed<T> {
 
     /// Applies the unread changes, and returns the value with its version.
     pub(super) fn read(&self) -> (T, u64) {
-        let (znodes, version) = self.apply_changes();
-        ((self.select)(znodes.current()), version)
+        let (copy, version) = self.apply_changes();
+        ((self.select)(copy.znodes.current()), version)
     }
 
     /// Waits until no member reports the changes that an ACL hides from this follower, so that only
@@ -416,22 +452,22 @@ impl<T> Followed<T> {
         let cell = &self.source.cell;
         // If the check finds no znode although the copy has one, it reloads the follower that
         // `shown_by` names.
-        let is_shown = self.apply_changes().0.current().contains_key(&cell.path);
+        let is_shown = self.apply_changes().0.znodes.current().contains_key(&cell.path);
         CheckedZnode { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }
     }
 
     /// Brings the copy up to date, and returns it with its version.
-    fn apply_changes(&self) -> (MutexGuard<'_, Snapshots>, u64) {
-        let cell = &self.source.cell;
-        let mut znodes = self.source.znodes.lock();
-        let (update, version) = cell.take();
+    fn apply_changes(&self) -> (MutexGuard<'_, LocalCopy>, u64) {
+        let mut copy = self.source.copy.lock();
+        let LocalCopy { znodes, reader } = &mut *copy;
+        let update = reader.read(self.parts(), znodes.current(), |content| content.data);
         if let Some(snapshot) = update.snapshot {
-            *znodes = Snapshots::new(cell.read(snapshot, |content| content.data));
+            *znodes = Snapshots::new(snapshot);
         }
-        for (path, content) in update.changes {
-            znodes.set(path, content.map(|content| content.data.clone()));
+        for (path, data) in update.changes {
+            znodes.set(path, data);
         }
-        (znodes, version)
+        (copy, update.version)
     }
 }
 

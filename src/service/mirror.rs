@@ -4,19 +4,21 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     fmt,
     future::{Future, poll_fn},
+    mem,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use super::{Followed, Service, with_path};
+use bytes::Bytes;
+
+use super::{Followed, Service, followed::reader::Reader, hidden::is_denied, with_path};
 use crate::{
     client::{Completion, Error, state::followed::Scope, streams::impl_stream},
-    id::Zxid,
+    id::{LeaseId, Zxid},
     namespace::{Difference, DifferenceKind},
-    op::{Content, Stat},
+    op::{Content, Lifetime},
     path::Path,
-    request::SubmitError,
     task::Subscription,
 };
 
@@ -43,39 +45,87 @@ use crate::{
 ///   It is the subtree at one [`zxid`](Self::zxid), so it never has a part of a transaction.
 /// - A slow reader gets merged changes. The memory for them is bounded by the size of the subtree.
 /// - After a compacted history, a new connection, a replaced store, or a restore or recovery of the
-///   cluster, the next batch has the difference. No error interrupts the batches until the member
-///   or client stops. A remote client never moves to [an unrelated
-///   cluster](crate::manual::clients#staying-in-one-cluster), and [`error`](Self::error) says so.
+///   cluster, the next batch has the difference. The batches wait meanwhile, and
+///   [`error`](Self::error) says why. A remote client never moves to [an unrelated
+///   cluster](crate::manual::clients#staying-in-one-cluster).
 /// - A batch reflects every write that was acknowledged through the same member or remote client
-///   before the call, except during the waits that an ACL causes.
+///   before the call.
 ///
 /// The work for a change does not depend on the size of the subtree, and there is none at rest.
 /// Mirrors of the same path and identities share one watch, and each has its own copy.
 ///
-/// # Stats
-///
-/// A stat has all that a guard on the znode itself needs, such as `version`, `czxid` and `mzxid`.
-/// **It does not describe the znode's children**: `children` and `cversion` are 0, and `pzxid` is
-/// `czxid`. A new child thus does not count as a change of its parent.
-///
 /// # ACLs
 ///
-/// A znode that the service may not read counts as absent. When one becomes unreadable, the copy is
-/// loaded again, which starts within 5 s. The batches wait for that load, and then report the znode
-/// as deleted. While the root of the subtree is unreadable, the copy can be incomplete or outdated,
-/// and [`error`](Self::error) says so. A remote client whose member runs a release before 0.9 may
-/// instead keep an unreadable znode's last value.
+/// A znode that the service could never read counts as absent. One that becomes unreadable is not
+/// reported as deleted: `changed` returns [`Error::Hidden`] once, within about 5 s, and the znode
+/// keeps its last value. The batches go on, and report it when it is readable again or deleted.
+///
+/// If the root of the subtree is unreadable, `changed` returns the denial once, and the batches
+/// wait for the permission.
 pub struct Mirror {
     /// Owns the watch. Its own copy stays empty, because the mirror takes all changes.
     followed: Followed<()>,
-    znodes: BTreeMap<Path, Content>,
+    reader: Reader,
+    znodes: BTreeMap<Path, MirroredZnode>,
     zxid: Zxid,
-    /// The follower's version that `znodes` has, or 0 before the first batch.
-    version: u64,
-    /// Whether the iterator or stream has returned an error, which is its last item.
+    /// The changes that were taken from the follower, and are in no batch yet.
+    unreported: Unreported,
+    has_had_batch: bool,
+    has_reported_denial: bool,
+    /// Whether the iterator or stream has returned the error that is its last item.
     has_ended: bool,
     subscription: Subscription,
 }
+
+/// A znode in a [`Mirror`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct MirroredZnode {
+    /// The data of the znode.
+    pub data: Bytes,
+    /// The metadata of the znode.
+    pub stat: MirroredStat,
+}
+
+/// The fields of a [`Stat`](crate::tree::Stat) that describe the znode itself.
+///
+/// Those that describe its children are left out, because a new child is no change of its parent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct MirroredStat {
+    /// The zxid of the transaction that created the znode. This is its fencing token.
+    pub czxid: Zxid,
+    /// The zxid of the transaction that last changed the data.
+    pub mzxid: Zxid,
+    /// The creation time on the leader's wall clock, in milliseconds since the Unix epoch.
+    pub ctime_ms: u64,
+    /// The time of the last change to the data, in milliseconds since the Unix epoch.
+    pub mtime_ms: u64,
+    /// The number of changes to the data.
+    pub version: u64,
+    /// The number of changes to the ACL.
+    pub aversion: u64,
+    /// The lease that owns an ephemeral znode.
+    pub owner: Option<LeaseId>,
+    /// The condition under which the cluster deletes the znode.
+    pub lifetime: Lifetime,
+    /// The length of the data, in bytes.
+    pub data_length: u64,
+    /// Whether the data is null, which only ZooKeeper's clients distinguish from empty.
+    pub null: bool,
+}
+
+/// The difference between a mirror's copy and the newest state that it has read.
+#[derive(Default)]
+struct Unreported {
+    /// The newest znode at each path that may differ.
+    znodes: BTreeMap<Path, Option<MirroredZnode>>,
+    zxid: Zxid,
+    /// The follower's version, or 0 before the first read.
+    version: u64,
+}
+
+type Batch = Vec<Difference<MirroredZnode>>;
 
 /// # Mirroring a subtree
 impl Service {
@@ -102,7 +152,10 @@ impl Service {
                     followed: loaded.await?,
                     znodes: BTreeMap::new(),
                     zxid: Zxid::ZERO,
-                    version: 0,
+                    reader: Reader::default(),
+                    unreported: Unreported::default(),
+                    has_had_batch: false,
+                    has_reported_denial: false,
                     has_ended: false,
                     subscription: Subscription::default(),
                 })
@@ -118,24 +171,25 @@ impl Mirror {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::Closed`] once the member or the remote client has stopped.
-    pub fn changed(&mut self) -> impl Future<Output = Result<Vec<Difference>, Error>> + '_ {
+    /// Fails once if [an ACL hides](#acls) znodes of the copy or its root; the next call waits
+    /// again. Fails with [`Error::Closed`] once the member or the remote client has stopped.
+    pub fn changed(&mut self) -> impl Future<Output = Result<Batch, Error>> + '_ {
         poll_fn(|cx| self.poll_batch(cx))
     }
 
-    /// Blocks for at most `timeout` until the next batch. Returns `None` on timeout, and after an
-    /// error has been returned. With a zero timeout it never blocks, so a loop that turns a host
-    /// can poll with it.
+    /// Blocks for at most `timeout` until the next batch. Returns `None` on timeout, and after
+    /// [`Error::Closed`]. With a zero timeout it never blocks, so a loop that turns a host can poll
+    /// with it.
     ///
     /// # Panics
     ///
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
-    pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Vec<Difference>, Error>> {
+    pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Batch, Error>> {
         self.next_within(Some(timeout))
     }
 
     /// Returns the copy as of the last batch. **It is empty before the first batch.**
-    pub fn znodes(&self) -> &BTreeMap<Path, Content> {
+    pub fn znodes(&self) -> &BTreeMap<Path, MirroredZnode> {
         &self.znodes
     }
 
@@ -145,70 +199,97 @@ impl Mirror {
         self.zxid
     }
 
-    /// Returns the reason why no batches arrive: an error of [`Followed::error`], or
-    /// [`SubmitError::Unreachable`] while a remote client finds no member of its cluster.
+    /// Returns the reason why no batches arrive, as [`Followed::error`] does, or [`Error::Hidden`]
+    /// while the copy keeps znodes that an ACL hides.
     pub fn error(&self) -> Option<Error> {
-        self.followed.error().or_else(|| {
-            let tried = self.followed.parts().1.shared().failed_addresses.lock().clone()?;
-            Some(SubmitError::Unreachable { tried }.into())
+        self.followed.host_error().or_else(|| {
+            if self.reader.is_checking() {
+                return Some(Error::Behind { path: self.followed.parts().0.path.clone() });
+            }
+            let paths = Vec::from_iter(self.reader.hidden().iter().cloned());
+            (!paths.is_empty()).then_some(Error::Hidden { paths })
         })
     }
 
-    fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Difference>, Error>> {
+    fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch, Error>> {
         let cell = Arc::clone(self.followed.parts().0);
         // Subscribe before looking, or a change in between would be missed.
         self.subscription.set_waker(cx.waker());
         self.subscription.add(&cell.changed);
         // The end is read before the version, so that a last change in between is still reported.
-        let ended = cell.ended();
-        while cell.version() > self.version {
-            let is_first = self.version == 0;
-            let batch = self.take_batch();
-            if is_first || !batch.is_empty() {
-                return Poll::Ready(Ok(batch));
+        let ended = self.followed.ended();
+        let denial = cell.denial().filter(is_denied);
+        let was_reported = mem::replace(&mut self.has_reported_denial, denial.is_some());
+        if let (Some(denial), false) = (denial, was_reported) {
+            return Poll::Ready(Err(denial));
+        }
+
+        while cell.lag().is_none() {
+            let has_news = cell.version() > self.unreported.version;
+            if has_news {
+                let paths = self.read();
+                if !paths.is_empty() {
+                    return Poll::Ready(Err(Error::Hidden { paths }));
+                }
+            }
+            if !self.reader.is_checking() {
+                let batch = self.take_batch();
+                if !mem::replace(&mut self.has_had_batch, true) || !batch.is_empty() {
+                    return Poll::Ready(Ok(batch));
+                }
+            }
+            // Only a look at the current version asks for the notification of the next.
+            if !has_news {
+                break;
             }
         }
         ended.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
     }
 
-    /// Polls for the next item of the stream, which ends after its first error.
-    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<Difference>, Error>>> {
+    /// Polls for the next item of the stream, which ends with the member or the remote client.
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Batch, Error>>> {
         if self.has_ended {
             return Poll::Ready(None);
         }
         let next = std::task::ready!(self.poll_batch(cx));
-        self.has_ended = next.is_err();
+        self.has_ended = matches!(next, Err(Error::Closed { .. } | Error::Forked));
         Poll::Ready(Some(next))
     }
 
-    fn next_within(&mut self, timeout: Option<Duration>) -> Option<Result<Vec<Difference>, Error>> {
+    fn next_within(&mut self, timeout: Option<Duration>) -> Option<Result<Batch, Error>> {
         let client = self.followed.parts().1.clone();
         client.block_on_timeout(timeout, poll_fn(|cx| self.poll_item(cx)))?
     }
 
-    /// Brings the copy up to date, and returns the differences.
-    fn take_batch(&mut self) -> Vec<Difference> {
-        let cell = self.followed.parts().0;
-        let (update, version) = cell.take();
-        let mut newest: BTreeMap<Path, Option<Content>> = BTreeMap::new();
+    /// Adds the follower's changes to the unreported ones, and returns the newly hidden znodes.
+    fn read(&mut self) -> Vec<Path> {
+        let update = self.reader.read(self.followed.parts(), &self.znodes, MirroredZnode::of);
+        let newest = &mut self.unreported.znodes;
         if let Some(snapshot) = update.snapshot {
-            newest = cell.read(snapshot, Some);
+            *newest = snapshot.into_iter().map(|(path, znode)| (path, Some(znode))).collect();
             for path in self.znodes.keys() {
                 newest.entry(path.clone()).or_insert(None);
             }
         }
-        for (path, content) in update.changes {
-            newest.insert(path, content.map(Arc::unwrap_or_clone));
-        }
-
-        self.version = version;
-        self.zxid = update.zxid;
-        let newest = newest.into_iter();
-        newest.filter_map(|(path, after)| self.replace(path, after.map(without_children))).collect()
+        newest.extend(update.changes);
+        self.unreported.zxid = update.zxid;
+        self.unreported.version = update.version;
+        update.newly_hidden
     }
 
-    /// Sets the content at `path`, and returns the difference if there is one.
-    fn replace(&mut self, path: Path, after: Option<Content>) -> Option<Difference> {
+    /// Applies the unreported changes to the copy, and returns the differences.
+    fn take_batch(&mut self) -> Batch {
+        self.zxid = self.unreported.zxid;
+        let newest = mem::take(&mut self.unreported.znodes).into_iter();
+        newest.filter_map(|(path, after)| self.replace(path, after)).collect()
+    }
+
+    /// Sets the znode at `path`, and returns the difference if there is one.
+    fn replace(
+        &mut self,
+        path: Path,
+        after: Option<MirroredZnode>,
+    ) -> Option<Difference<MirroredZnode>> {
         let (kind, before) = match (self.znodes.entry(path.clone()), &after) {
             (Entry::Vacant(_), None) => return None,
             (Entry::Vacant(entry), Some(after)) => {
@@ -226,12 +307,12 @@ impl Mirror {
     }
 }
 
-impl_stream!(Mirror, Result<Vec<Difference>, Error>, poll_item);
+impl_stream!(Mirror, Result<Batch, Error>, poll_item);
 
 impl Iterator for Mirror {
-    type Item = Result<Vec<Difference>, Error>;
+    type Item = Result<Batch, Error>;
 
-    /// Blocks until the next batch. Returns `None` after an error has been returned.
+    /// Blocks until the next batch. Returns `None` after [`Error::Closed`].
     fn next(&mut self) -> Option<Self::Item> {
         self.next_within(None)
     }
@@ -243,12 +324,25 @@ impl fmt::Debug for Mirror {
     }
 }
 
-/// Resets the fields that change without an event of the znode.
-fn without_children(Content { data, stat }: Content) -> Content {
-    Content { data, stat: Stat { children: 0, cversion: 0, pzxid: stat.czxid, ..stat } }
+impl MirroredZnode {
+    pub(crate) fn of(Content { data, stat }: Content) -> Self {
+        let stat = MirroredStat {
+            czxid: stat.czxid,
+            mzxid: stat.mzxid,
+            ctime_ms: stat.ctime_ms,
+            mtime_ms: stat.mtime_ms,
+            version: stat.version,
+            aversion: stat.aversion,
+            owner: stat.owner,
+            lifetime: stat.lifetime,
+            data_length: stat.data_length,
+            null: stat.null,
+        };
+        Self { data, stat }
+    }
 }
 
-fn kind_of_change(before: &Content, after: &Content) -> DifferenceKind {
+fn kind_of_change(before: &MirroredZnode, after: &MirroredZnode) -> DifferenceKind {
     if before.stat.czxid != after.stat.czxid {
         return DifferenceKind::Recreated;
     }

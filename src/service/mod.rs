@@ -97,7 +97,7 @@ pub use followed::Followed;
 pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
-pub use mirror::Mirror;
+pub use mirror::{Mirror, MirroredStat, MirroredZnode};
 pub use operation::Operation;
 #[cfg(feature = "tcp")]
 pub(crate) use recipes::Survey;
@@ -108,7 +108,7 @@ pub use recipes::{
     ScheduleControl, ScheduleEntry, ScheduleOutcome, ScheduleStatus, partition_of,
 };
 pub use registration::Registration;
-pub use term::Term;
+pub use term::{JobOutput, Term};
 pub use while_held::WhileHeld;
 
 #[doc(inline)]

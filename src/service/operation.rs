@@ -67,7 +67,8 @@ impl<T> Future for Operation<'_, T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(future) = &mut self.future else { return Poll::Ready(Err(Error::Taken)) };
-        let result = ready!(future.as_mut().poll(cx));
+        let poll = future.as_mut().poll(cx);
+        let result = ready!(self.client.fail_if_forked(poll));
         // A future must not be polled after its completion. A further poll gets `Error::Taken`.
         self.future = None;
         Poll::Ready(result)

@@ -16,8 +16,8 @@ use crate::{
 impl Service {
     /// Writes `data` to `path`, creating the znode and its parents if they do not exist.
     ///
-    /// The value stays until it is deleted, even if the znode began as a container that was created
-    /// as the parent of a lock. An existing ephemeral or TTL znode keeps its lifetime.
+    /// The value stays until it is deleted: an earlier TTL is removed, and a container, such as the
+    /// path of a lock, becomes persistent.
     ///
     /// This call queues the write. The queued writes of a service, its clones and its
     /// [`Term`](super::Term)s are applied in order, at most once each. Dropping the result does not
@@ -29,8 +29,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails if `path` is invalid, an ACL, quota or limit refuses the write, 131,072 writes are
-    /// already queued, or the timeout passes. Use
+    /// Fails if `path` is invalid or an ephemeral znode, an ACL, quota or limit refuses the write,
+    /// 131,072 writes are already queued, or the timeout passes. Use
     /// [`Error::outcome_unknown`](crate::client::Error::outcome_unknown) to check whether the write
     /// may still be applied.
     ///
@@ -53,8 +53,8 @@ impl Service {
     /// TTL does not count down while the cluster is down or has no leader, so an outage prolongs
     /// the life of the value.
     ///
-    /// A later `put` keeps the TTL, and restarts it. A znode is not deleted while it has children,
-    /// and the parents that this creates stay.
+    /// A later `put` removes the TTL, and an [`update`](Self::update) restarts it. A znode is not
+    /// deleted while it has children, and the parents that this creates stay.
     ///
     /// # Errors
     ///

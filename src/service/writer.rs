@@ -30,15 +30,15 @@ pub(super) enum Writer {
 
 impl Writer {
     pub(super) fn put(&self, path: &str, data: Bytes) -> Completion<()> {
-        with_path(path, |path| self.write(Op::Put { path, data }))
+        with_path(path, |path| self.write(Txn::new(Op::Put { path, data }).lasting()))
     }
 
     pub(super) fn put_with_ttl(&self, path: &str, data: Bytes, ttl: Duration) -> Completion<()> {
-        with_path(path, |path| self.write(Op::PutWithTtl { path, data, ttl }))
+        with_path(path, |path| self.write(Op::PutWithTtl { path, data, ttl }.into()))
     }
 
     pub(super) fn delete(&self, path: &str) -> Completion<()> {
-        with_path(path, |path| self.write(Op::DeleteIfPresent { path }))
+        with_path(path, |path| self.write(Op::DeleteIfPresent { path }.into()))
     }
 
     pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
@@ -87,8 +87,8 @@ impl Writer {
     }
 
     /// Queues a write whose result has no value.
-    fn write(&self, op: Op) -> Completion<()> {
-        let plan = WritePlan::Txn(op.into());
+    fn write(&self, txn: Txn) -> Completion<()> {
+        let plan = WritePlan::Txn(txn);
         self.queue(|service, origin| service.write(origin, plan))
     }
 

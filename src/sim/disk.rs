@@ -245,6 +245,19 @@ impl Disk {
         rot().unwrap_or(false)
     }
 
+    /// Flips a bit in the last batch of the log in `dir` (docs/design/storage.md, "Batches").
+    pub(super) fn damage_last_write(&self, dir: &Path) {
+        let names = self.memory.list(dir).unwrap_or_default();
+        let Some(segment) = names.iter().rfind(|name| name.starts_with("wal-")) else { return };
+        let path = dir.join(segment);
+        let mut bytes = self.memory.contents(&path).expect("it was listed");
+        // A batch begins a sector, after the sector's stamp of 8 bytes.
+        if let Some(sector) = bytes.chunks_exact_mut(512).rfind(|bytes| bytes[8..12] == *b"QRB1") {
+            sector[70] ^= 1;
+            self.memory.put(&path, &bytes);
+        }
+    }
+
     /// Counts an operation, and cuts the power if that is due.
     fn operation(&self) {
         self.work(Duration::ZERO);

@@ -168,6 +168,7 @@ impl HostSignal {
         // A second call would have no effect, but there is none: a signal belongs to one host's
         // queue of incoming frames, which at most one driver serves.
         let _ = self.event_loop.set(event_loop);
+        self.loop_thread.note_own_threads();
     }
 
     #[cfg(feature = "zookeeper")]

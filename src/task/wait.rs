@@ -3,7 +3,10 @@
 use std::{
     io::{self, Write as _},
     pin::pin,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     task::{Context, Poll, Waker},
     thread::{self, ThreadId},
     time::{Duration, Instant},
@@ -16,6 +19,7 @@ use parking_lot::Mutex;
 use slog::Logger;
 
 use super::guarded;
+use crate::platform::Creator;
 
 /// The thread that turns a host, and therefore must not wait for it (docs/design/run-loop.md,
 /// "Blocking waits").
@@ -26,6 +30,8 @@ pub(crate) struct LoopThread {
     /// The thread that seems to have the host, and the reason to believe so. `None` before the host
     /// is used, and after it has ended.
     holder: Mutex<Option<(ThreadId, Evidence)>>,
+    /// Set if the host depends on threads that this crate has started.
+    creator: OnceLock<Creator>,
 }
 
 /// The reason to believe that a host needs a certain thread.
@@ -39,6 +45,17 @@ enum Evidence {
 }
 
 impl LoopThread {
+    /// Records that the host depends on threads that this process has started.
+    pub(crate) fn note_own_threads(&self) {
+        self.creator.get_or_init(Creator::current);
+    }
+
+    /// Returns whether this process is the child of a `fork`, and so lacks those threads. That
+    /// takes a system call, so ask only before a wait.
+    pub(crate) fn is_forked(&self) -> bool {
+        self.creator.get().is_some_and(|creator| creator.is_forked())
+    }
+
     /// Records that the current thread turns the host.
     pub(crate) fn note_turn(&self) {
         *self.holder.lock() = Some((thread::current().id(), Evidence::Turn));

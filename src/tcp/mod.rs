@@ -87,6 +87,7 @@ use crate::{
     id::{ClusterId, NodeId},
     net::{EventLoop, LoopHandle},
     node::{Message, Peer},
+    platform::Creator,
 };
 
 /// A transport that carries frames between members over TCP.
@@ -100,6 +101,7 @@ pub struct TcpTransport {
     name_probes: NameProbes,
     /// Serves the sockets until a driver does.
     thread: Option<JoinHandle<()>>,
+    creator: Creator,
 }
 
 impl TcpTransport {
@@ -176,7 +178,7 @@ impl TcpTransport {
         let (_, thread) = spawned.map_err(|source| TcpError::Thread { source })?;
         let (name_probes, network) =
             made.ok_or_else(|| listen_error(io::ErrorKind::Other.into()))?;
-        Ok(Self { network, name_probes, thread: Some(thread) })
+        Ok(Self { network, name_probes, thread: Some(thread), creator: Creator::current() })
     }
 
     /// Returns the address on which the transport listens.
@@ -299,6 +301,10 @@ impl Transport for TcpTransport {
 
 impl Drop for TcpTransport {
     fn drop(&mut self) {
+        // Closing the sockets would take them out of the parent's event loop.
+        if self.creator.is_forked() {
+            return std::mem::forget(self.thread.take());
+        }
         self.network.lock().close();
         if let Some(thread) = self.thread.take() {
             // The thread exits as soon as it sees that the network is closed.

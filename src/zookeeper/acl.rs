@@ -196,6 +196,8 @@ pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
         OpError::BadVersion { .. } | OpError::GuardFailed { .. } => ErrorCode::BadVersion,
         OpError::NotEmpty { .. } => ErrorCode::NotEmpty,
         OpError::NoChildrenForEphemerals { .. } => ErrorCode::NoChildrenForEphemerals,
+        // ZooKeeper's clients make no lasting writes.
+        OpError::Ephemeral { .. } => ErrorCode::BadArguments,
         // The root can be neither created nor deleted. A deletion of it is refused before it is
         // submitted, so this was a create.
         OpError::Root => ErrorCode::NodeExists,

@@ -37,6 +37,7 @@ use crate::{
     driver::SystemClock,
     id::NodeId,
     net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
+    platform::Creator,
     zookeeper::{
         backlog::NotificationBacklog,
         client_socket::ClientSocket,
@@ -85,6 +86,7 @@ pub struct Listener {
     /// (`found`).
     servers: Arc<Mutex<Servers>>,
     monitor: Monitor,
+    creator: Creator,
 }
 
 impl Listener {
@@ -146,7 +148,7 @@ impl Listener {
         let mut handles = None;
         let make = |registration: Registration| -> io::Result<Box<dyn Service>> {
             for port in &mut ports {
-                registration.register(&mut port.socket, PORT_TOKEN, Interest::READABLE)?;
+                registration.register(&mut *port.socket, PORT_TOKEN, Interest::READABLE)?;
             }
             let bound = (ports, plain_port, secure_port);
             let server =
@@ -177,6 +179,7 @@ impl Listener {
             thread,
             servers,
             monitor,
+            creator: Creator::current(),
         })
     }
 
@@ -223,6 +226,9 @@ impl Listener {
     }
 
     fn join(&mut self) {
+        if self.creator.is_forked() {
+            return std::mem::forget(self.thread.take());
+        }
         self.stopping.store(true, Ordering::Release);
         self.service_waker.wake();
         // Waits for the sender to be dropped. The timeout prevents a deadlock if this is called on

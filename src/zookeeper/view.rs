@@ -90,7 +90,7 @@ pub(super) fn read(
         }
         Request::MultiRead(parts) => {
             for part in parts {
-                read_part(part, view, numbering, &mut watch, out)?;
+                read_part(part, view, numbering, out)?;
             }
             end_parts(out);
         }
@@ -162,11 +162,11 @@ pub(super) fn all_watches<'a>(request: &Request<'a>) -> Option<SetWatches2Reques
 }
 
 /// Writes the result or error of one part of a `multiRead`. An `Err` fails the whole request.
+/// As in ZooKeeper, a part sets no watch even if it asks for one.
 fn read_part(
     part: &Request<'_>,
     view: &View,
     numbering: Numbering,
-    watch: &mut impl FnMut(Kind, Path) -> Result<(), ErrorCode>,
     out: &mut Vec<u8>,
 ) -> Result<(), ErrorCode> {
     let start = out.len();
@@ -175,18 +175,11 @@ fn read_part(
             let (data, stat) = content(view, &path, numbering)?;
             MultiHeader { op: OpCode::GetData.number(), done: false, err: 0 }.write(out);
             GetDataResponse { data: data.as_deref(), stat: stat_of(&stat) }.write(out);
-            if request.watch {
-                watch(Kind::Data, path)?;
-            }
             Ok(())
         }),
         Request::GetChildren(request) => parse_path(request.path).and_then(|path| {
             MultiHeader { op: OpCode::GetChildren.number(), done: false, err: 0 }.write(out);
-            write_children(view, &path, out)?;
-            if request.watch {
-                watch(Kind::Children, path)?;
-            }
-            Ok(())
+            write_children(view, &path, out).map(drop)
         }),
         _ => Err(ErrorCode::Unimplemented),
     };

@@ -17,7 +17,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     op::{Event, EventKind},
-    path::Path,
+    path::{Path, SubtreeRoots},
     zookeeper::code::{ErrorCode, EventType, WatcherType},
 };
 
@@ -28,6 +28,7 @@ pub struct Watches {
     children: Index,
     persistent: Index,
     recursive: Index,
+    recursive_roots: SubtreeRoots,
     /// The same watches, indexed by connection.
     by_connection: HashMap<u64, Own, FixedState>,
     /// The total number of watches.
@@ -93,6 +94,9 @@ impl Watches {
             self.count += 1;
             self.tally(connection, kind, &path, |count| *count += 1);
             let lane = self.lane_of(connection);
+            if kind == Kind::Recursive {
+                self.recursive_roots.add(&path, self.recursive.keys());
+            }
             self.index(kind).entry(path).or_default()[lane as usize].insert(connection);
         }
         Ok(())
@@ -165,7 +169,8 @@ impl Watches {
         };
         let path = event.path.as_str();
         let mut total = count(&self.data, path) + count(&self.persistent, path);
-        total += event.path.upward().map(|at| count(&self.recursive, at)).sum::<usize>();
+        let roots = self.recursive_roots.above(&event.path);
+        total += roots.map(|root| count(&self.recursive, root)).sum::<usize>();
         if event.kind.changes_children() {
             if let Some(parent) = event.path.parent_str() {
                 total += count(&self.children, parent) + count(&self.persistent, parent);
@@ -214,8 +219,8 @@ impl Watches {
         let mut recipients = self.take(lane, Kind::Data, path);
         recipients.extend(self.triggered(lane, &self.persistent, path.as_str()));
         if !self.recursive.is_empty() {
-            recipients
-                .extend(path.upward().flat_map(|at| self.triggered(lane, &self.recursive, at)));
+            let roots = self.recursive_roots.above(path);
+            recipients.extend(roots.flat_map(|root| self.triggered(lane, &self.recursive, root)));
         }
         // A deletion also triggers the child watches on the znode itself.
         if kind == EventKind::Deleted {

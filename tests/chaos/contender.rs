@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     io::stdin().read_line(&mut String::new())?;
     let job = |_| {
         println!("held");
-        pending()
+        pending::<()>()
     };
     Ok(member.lead("/leader", job).wait()?)
 }

@@ -44,13 +44,10 @@ async fn ship(partition: u32, term: Term) {
 }
 
 /// Runs every night, on one instance.
-async fn send_invoices(due: SystemTime, term: Term) {
-    term.fail_on_error(async |_| {
-        let night = due.duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
-        println!("invoicing night={night}"); // your work, with `night` as its idempotency key
-        Ok(())
-    })
-    .await;
+async fn send_invoices(due: SystemTime, _term: Term) -> anyhow::Result<()> {
+    let night = due.duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
+    println!("invoicing night={night}"); // your work, with `night` as its idempotency key
+    Ok(())
 }
 
 pub(crate) fn routes(service: &Service) -> Router {

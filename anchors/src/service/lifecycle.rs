@@ -18,7 +18,6 @@ use tokio::{
     time::timeout,
 };
 
-use super::output::describe_error;
 use crate::report::with_causes;
 
 /// The jobs and servers of a service, which [`run`](Self::run) stops in the right order.
@@ -118,11 +117,6 @@ impl Lifecycle {
     ///
     /// The task keeps running during the shutdown, and is aborted after it. Its result is ignored
     /// once the jobs have notice, because their calls then fail with `ServiceClosed`.
-    ///
-    /// If the job of a call such as `lead` returns a `Result`, it ends that call even under a
-    /// failure policy, unless it is wrapped in [`fail_on_error`](quorate::Term::fail_on_error).
-    /// [`run`](Self::run) then reports the job's error if its `Ok` is `()` or `Infallible`, and the
-    /// error is a string, a boxed error, or the `Error` of `std::io`, anyhow or quorate.
     ///
     /// # Panics
     ///
@@ -275,13 +269,7 @@ async fn track<T: 'static, E: Into<Box<dyn Error + Send + Sync>>>(
 ) -> TaskEnd {
     // The runtime's own report of a panic would not name the place.
     match AssertUnwindSafe(task).catch_unwind().await {
-        Ok(Ok(output)) => {
-            let returned = format!("the task from {place} has returned before the signal");
-            Ok(match describe_error(&output) {
-                Some(error) => format!("{returned}, {error}"),
-                None => returned,
-            })
-        }
+        Ok(Ok(_)) => Ok(format!("the task from {place} has returned before the signal")),
         Ok(Err(error)) => {
             Err(format!("the task from {place} has failed: {}", with_causes(&*error.into())))
         }

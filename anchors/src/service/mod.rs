@@ -9,7 +9,6 @@ pub(crate) mod lifecycle;
 pub(crate) mod listener;
 #[cfg(feature = "prometheus")]
 pub(crate) mod metrics;
-mod output;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod pod;
 #[cfg(feature = "axum")]

@@ -212,12 +212,12 @@ fn an_election_whose_job_has_finished_is_not_vacant() {
     cluster.member.set_name("web").unwrap();
     let (finish, finished) = mpsc::channel::<()>();
     let service = cluster.member.service().clone();
-    thread::spawn(move || service.lead_blocking("/migration", |_| finished.recv()));
+    thread::spawn(move || service.lead_blocking("/migration", |_| finished.recv().unwrap()));
     wait::until("the leader", || cluster.text(&["jobs"]).contains("web ("));
     let log = cluster.data.path().join("watch");
     let watch = Background::start(&mut cluster.command(&["jobs", "--watch"]), log);
     watch.wait_for("/migration");
-    drop(finish);
+    finish.send(()).unwrap();
     watch.wait_for("there is no job");
 }
 

@@ -7,10 +7,9 @@
 //! tells a handle whether it has seen the newest state.
 //!
 //! The host records changes before it delivers any response that reflects them, so a reader sees
-//! every write that was acknowledged to this client.
+//! every write that was acknowledged to this client, unless the cell says that it is behind.
 
 use std::{
-    collections::BTreeMap,
     mem,
     sync::{
         Arc,
@@ -25,15 +24,14 @@ use crate::{
         Error,
         state::{
             feed::{Feed, NewData},
+            snapshot::Snapshot,
             stream::Changes,
         },
     },
     cost::{self, Unit},
     id::Zxid,
-    namespace::{Contents, View},
-    op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
+    op::{Detail, Event, EventKind, Filter, Identities, Stat},
     path::Path,
-    remote::ZnodeEntry,
     request::{Caller, Watch},
     task::Notify,
 };
@@ -49,7 +47,7 @@ pub(crate) struct FollowedCell {
     /// decides itself what a denial means.
     pub(crate) is_of_application: bool,
     /// Notified when the version advances past the one that [`version`](Self::version) last
-    /// returned, and when the denial or [`has_reports`](Self::has_reports) changes.
+    /// returned, and when the denial, the lag or [`has_reports`](Self::has_reports) changes.
     pub(crate) changed: Notify,
     /// The identities against which ACLs are checked.
     who: Identities,
@@ -90,6 +88,10 @@ struct FollowedState {
     loaded: Option<Result<(), Error>>,
     /// The error with which an ACL or a limit denies following the path.
     denial: Option<Error>,
+    /// The reason why the recorded changes may lack acknowledged writes.
+    lag: Option<Error>,
+    /// The results of checks that readers have not applied yet.
+    findings: Vec<Finding>,
     /// Whether a member reports the changes that an ACL hides from the watch.
     has_reports: bool,
     /// The reason why there will be no more changes.
@@ -113,17 +115,19 @@ pub(crate) struct Update {
     pub(crate) snapshot: Option<Snapshot>,
     /// To be applied after the snapshot, in order.
     pub(crate) changes: Vec<NewData>,
+    /// To be applied after the changes, which include all that precede these reads.
+    pub(crate) findings: Vec<Finding>,
     /// The zxid of the state that results.
     pub(crate) zxid: Zxid,
 }
 
-/// The followed znodes at one zxid. Cloning is cheap.
-#[derive(Clone, Debug)]
-pub(crate) enum Snapshot {
-    /// A copy of the znodes.
-    Znodes(Arc<Vec<ZnodeEntry>>),
-    /// A tree with a large subtree, which is walked by the reader instead of the host.
-    View(Box<View>),
+/// The result of reading the znodes that a snapshot lacks, although the copy had them.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    /// The version of the cell at which the reader took that snapshot.
+    pub(crate) version: u64,
+    /// Those of the znodes that were deleted. The others exist.
+    pub(crate) deleted: Vec<Path>,
 }
 
 impl FollowedCell {
@@ -178,24 +182,6 @@ impl FollowedCell {
             && self.is_of_application == other.is_of_application
     }
 
-    /// Returns whether this cell follows a single znode that an ACL makes unreadable in `view`.
-    pub(crate) fn is_hidden_in(&self, view: &View) -> bool {
-        self.scope == Scope::Value && matches!(view.stat(&self.path), Err(OpError::NoAuth { .. }))
-    }
-
-    /// Returns the followed znodes of a member's own tree.
-    pub(crate) fn snapshot_of(&self, view: View) -> Snapshot {
-        let contents = Contents::new(view.clone(), &self.filter()).take(EAGER_ZNODES);
-        let znodes: Vec<_> = contents.map(|(path, content)| ZnodeEntry { path, content }).collect();
-        cost::count(Unit::Event, znodes.len());
-        // The copy has hit its bound and may be incomplete. Finishing it would hold up the host's
-        // turn, so the reader gets the view instead.
-        if znodes.len() == EAGER_ZNODES {
-            return Snapshot::View(Box::new(view));
-        }
-        Snapshot::Znodes(Arc::new(znodes))
-    }
-
     /// Continues with the changes that `feed` records from now on, after replacing the state with
     /// `snapshot` if there is one. The previous feed must record no more changes.
     pub(crate) fn join(&self, feed: &Arc<Feed>, snapshot: Option<Snapshot>) {
@@ -247,7 +233,7 @@ impl FollowedCell {
         cost::count(Unit::Event, changes.events.len());
         let zxid = changes.zxid;
         let changes = changes.events.into_iter().map(|Event { kind, path, after, .. }| {
-            let data = after.filter(|after| self.includes(&path, after)).map(Arc::from);
+            let data = after.filter(|after| self.includes(&path, &after.stat)).map(Arc::from);
             // The feed drops a creation together with its deletion if no follower has read it. But
             // the cell of a single value may still hold an earlier znode, whose deletion an ACL has
             // hidden, and then needs the later deletion. So its creations are recorded as changes
@@ -272,6 +258,7 @@ impl FollowedCell {
     pub(crate) fn take(&self) -> (Update, u64) {
         let mut state = self.state.lock();
         let snapshot = state.snapshot.take();
+        let findings = mem::take(&mut state.findings);
         let feeds = mem::take(&mut state.feeds);
         // Only the last feed can get further changes, so the others are read for the last time.
         state.feeds.extend(feeds.last().cloned());
@@ -285,22 +272,17 @@ impl FollowedCell {
             (feed_version, zxid) = joined.feed.read(self.id, &mut changes);
             version = joined.version_at(feed_version);
         }
-        (Update { snapshot, changes, zxid }, version)
+        (Update { snapshot, changes, findings, zxid }, version)
     }
 
-    /// Reads a snapshot of this cell into a map, with the part of each znode that `keep` returns.
-    pub(crate) fn read<T>(&self, snapshot: Snapshot, keep: fn(Content) -> T) -> BTreeMap<Path, T> {
-        let znodes: Box<dyn Iterator<Item = (Path, Content)>> = match snapshot {
-            Snapshot::Znodes(znodes) => {
-                let znodes = Arc::unwrap_or_clone(znodes).into_iter();
-                Box::new(znodes.map(|znode| (znode.path, znode.content)))
-            }
-            Snapshot::View(view) => Box::new(Contents::new(*view, &self.filter())),
-        };
-        znodes
-            .filter(|(path, content)| self.includes(path, content))
-            .map(|(path, content)| (path, keep(content)))
-            .collect()
+    /// Records the result of a check, which counts as one change.
+    pub(crate) fn add_finding(&self, finding: Finding) {
+        let mut state = self.state.lock();
+        let Some(last) = state.feeds.last_mut() else { return };
+        last.cell_version += 1;
+        state.findings.push(finding);
+        drop(state);
+        self.changed.notify_all();
     }
 
     /// Returns a number that grows with each change, and is 0 before the first load.
@@ -321,6 +303,19 @@ impl FollowedCell {
         if previous != denial {
             self.changed.notify_all();
         }
+    }
+
+    pub(crate) fn set_lag(&self, lag: Option<Error>) {
+        let previous = mem::replace(&mut self.state.lock().lag, lag.clone());
+        if previous != lag {
+            self.changed.notify_all();
+        }
+    }
+
+    /// Returns the reason why the recorded changes may lack acknowledged writes. After `None`,
+    /// [`take`](Self::take) has all that were acknowledged before.
+    pub(crate) fn lag(&self) -> Option<Error> {
+        self.state.lock().lag.clone()
     }
 
     pub(crate) fn set_has_reports(&self, has_reports: bool) {
@@ -358,7 +353,7 @@ impl FollowedCell {
         self.dropped.load(Ordering::Acquire)
     }
 
-    fn filter(&self) -> Filter {
+    pub(crate) fn filter(&self) -> Filter {
         match self.scope {
             Scope::Value => Filter::Node(self.path.clone()),
             Scope::Subtree | Scope::Mirror | Scope::EphemeralChildren => {
@@ -369,9 +364,9 @@ impl FollowedCell {
 
     /// Returns whether a znode that the filter matches is in the scope. No filter selects only
     /// ephemeral children, so their watch covers the whole subtree.
-    fn includes(&self, path: &Path, content: &Content) -> bool {
+    pub(crate) fn includes(&self, path: &Path, stat: &Stat) -> bool {
         self.scope != Scope::EphemeralChildren
-            || (content.stat.owner.is_some() && path.parent_str() == Some(self.path.as_str()))
+            || (stat.owner.is_some() && path.parent_str() == Some(self.path.as_str()))
     }
 }
 
@@ -381,6 +376,3 @@ impl JoinedFeed {
         self.cell_version + (feed_version - self.feed_version)
     }
 }
-
-/// A subtree below this size is copied at once, so that an unread follower retains no old tree.
-const EAGER_ZNODES: usize = 256;

@@ -3,6 +3,7 @@
 //!
 //! Nothing here imports a handle, a call or the mailbox. `tests/tidy` checks this.
 
+pub(crate) mod contact;
 pub(super) mod expiry;
 pub(crate) mod feed;
 pub(crate) mod followed;
@@ -12,6 +13,7 @@ pub(crate) mod latency;
 pub(crate) mod retried;
 pub(crate) mod services;
 pub(crate) mod session;
+pub(crate) mod snapshot;
 pub(crate) mod start;
 pub(crate) mod stream;
 #[cfg(test)]

@@ -124,15 +124,20 @@ impl<T> Stream<T> {
         if next.is_some() || timeout == Some(Duration::ZERO) {
             return next;
         }
-        block_on(Some(loop_thread), timeout, poll_fn(|cx| self.poll_take(cx)))?
+        block_on(Some(loop_thread), timeout, poll_fn(|cx| self.poll_take(cx, loop_thread)))?
     }
 
     pub(in crate::client) fn poll_take(
         &self,
         cx: &mut Context<'_>,
+        loop_thread: &LoopThread,
     ) -> Poll<Option<Result<T, Error>>> {
         let mut state = self.state.lock();
         if state.items.is_empty() && state.is_open {
+            if loop_thread.is_forked() {
+                state.is_open = false;
+                return Poll::Ready(Some(Err(Error::Forked)));
+            }
             state.waker = Some(Guarded::new(cx.waker().clone()));
             return Poll::Pending;
         }

@@ -68,6 +68,20 @@ impl Dispatcher {
         }
     }
 
+    /// Records that responses may overtake the events of a follower, until it has caught up.
+    pub(crate) fn fell_behind(&mut self, watch: WatchId) {
+        if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
+            self.follows.fell_behind(group);
+        }
+    }
+
+    /// Fails the load of a follower whose changes leave no room for its content.
+    pub(crate) fn changes_too_fast(&mut self, watch: WatchId) {
+        if let Some(WatchOwner::Follower(group)) = self.routes.take_watch_owner(watch) {
+            self.follows.changes_too_fast(group, self.now);
+        }
+    }
+
     /// Fails a request that the member has refused.
     pub(crate) fn refused(
         &mut self,

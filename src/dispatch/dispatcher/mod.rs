@@ -264,7 +264,6 @@ impl Dispatcher {
         self.runners.tick(endpoint, &mut self.routes);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
-        *self.shared.failed_addresses.lock() = endpoint.failed_addresses().map(str::to_owned);
     }
 
     /// Returns whether any work is deferred to the next tick.

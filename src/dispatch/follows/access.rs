@@ -69,6 +69,7 @@ impl Follows {
         access.reload_deadline = Some(deadline);
         access.next_reload_from = at.saturating_add(RELOAD_INTERVAL);
         self.reloads.entry(id).or_insert(at);
+        self.groups[&id].publish_lag();
     }
 
     /// Reports that the member has no room for the watch of the group `id`, until a member has
@@ -102,6 +103,7 @@ impl Follows {
                 cell.set_denial(denial.clone());
             }
             group.access.denial.clone_from(&denial);
+            group.publish_lag();
         }
         let cell = group.any_cell();
         match denial {
@@ -178,7 +180,7 @@ impl GroupAccess {
 
 /// The time between the reloads of a group that keeps becoming outdated. It is also the longest
 /// time for which changes of ACLs can put off such a reload.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which the warning about a path is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The most paths that the warnings of one interval name.

@@ -136,6 +136,9 @@ impl Spawned {
         executor: Executor,
         signal: Arc<HostSignal>,
     ) -> Self {
+        if executor.is_dedicated {
+            signal.loop_thread().note_own_threads();
+        }
         let (closed, promise) = Completion::pair();
         // `needing` ties the completion to the thread that turns the host. In a simulation,
         // blocking on it then panics instead of hanging, as for any call of the host.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::Host;
-use crate::{mutant::Mutant, task::HOST_SLEEP_MAX, time::Now};
+use crate::{mutant::Mutant, request::Endpoint as _, task::HOST_SLEEP_MAX, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
@@ -95,6 +95,10 @@ impl Host {
         if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
             self.dispatcher.tick(&mut self.node);
             self.server.tick(&mut self.node, now.mono);
+            if self.node.has_leader() && self.node.refusal().is_none() {
+                let interval = self.tick_interval.saturating_mul(DEFERRED_MAX + 1);
+                self.shared.contact.confirm_leader(self.shared.clock.now(), interval);
+            }
         }
 
         self.update_peers(now.mono);

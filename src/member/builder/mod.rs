@@ -32,6 +32,7 @@ use crate::{
     config::{Config, ConfigBuilder, default_logger},
     driver::{Driver, Host, HostContext, Inbox, SystemClock},
     id::{ClusterId, NodeId},
+    op::Identities,
     service::Service,
     tcp::{
         ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpError, TcpHandle, TcpOptions,
@@ -129,6 +130,7 @@ pub struct Builder {
     anchor_outage: Duration,
     found_at_once: bool,
     never_found: bool,
+    identities: Identities,
     session_ttl: Duration,
     fast_takeover: Option<Duration>,
     reclaims_session: bool,
@@ -168,6 +170,7 @@ impl Builder {
             anchor_outage: Duration::ZERO,
             found_at_once: false,
             never_found: false,
+            identities: Identities::none(),
             session_ttl: Service::TTL,
             fast_takeover: None,
             reclaims_session: false,
@@ -263,7 +266,7 @@ impl Builder {
 
         let host_context = HostContext::new(inbox);
         let clock = host_context.clock;
-        let client = host_context.client();
+        let client = host_context.client().with_identities(self.identities.clone());
         let mut instance = self.instance(nonce, &transport, &host_context)?;
         let controller = Arc::clone(&instance.controller);
         // One pending signal is enough to wake the controller's thread.
@@ -464,6 +467,22 @@ impl Builder {
         self
     }
 
+    /// Sets the identities with which this member's own calls and jobs pass ACLs. Default: none.
+    ///
+    /// ```no_run
+    /// # fn example(builder: quorate::member::Builder) -> Result<(), Box<dyn std::error::Error>> {
+    /// use quorate::tree::{DigestId, Identities, Identity};
+    /// let password = std::fs::read_to_string("orders.password")?;
+    /// let orders = Identity::Digest(DigestId::of_password("orders", password.trim_end())?);
+    /// let member = builder.identities(Identities::new([orders])?).start()?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("user", "login"))]
+    pub fn identities(mut self, identities: Identities) -> Self {
+        self.identities = identities;
+        self
+    }
+
     /// Enables mutual TLS between the instances.
     #[cfg(feature = "tls-no-provider")]
     pub fn certificates(mut self, certificates: crate::tls::MemberCertificates) -> Self {
@@ -481,8 +500,7 @@ impl Builder {
 
 /// # Logging and tuning
 impl Builder {
-    /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
-    /// enabled.
+    /// Sets the logger. By default, records go to `tracing` or `log`.
     pub fn logger(mut self, logger: Logger) -> Self {
         self.logger = logger;
         self

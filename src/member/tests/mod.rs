@@ -393,7 +393,12 @@ fn an_instance_keeps_working_when_its_node_is_replaced() {
         // The job runs until its first term is lost, and returns in its second.
         let job = move |_| {
             let term = counted.fetch_add(1, Ordering::Relaxed) + 1;
-            async move { if term == 1 { std::future::pending().await } else { term } }
+            async move {
+                if term == 1 {
+                    std::future::pending::<()>().await;
+                }
+                Ok::<_, String>(term)
+            }
         };
         service.lead("/leader", job).wait()
     });

@@ -227,6 +227,7 @@ fn error_to_proto(error: &OpError) -> proto::OpErrorRecord {
         OpError::OtherIdentities { session } => plain(20, session.as_u64(), 0),
         OpError::ScanExpired { zxid } => plain(22, zxid.as_u64(), 0),
         OpError::NotRebuildable { path } => with_path(23, path, 0, 0),
+        OpError::Ephemeral { path } => with_path(24, path, 0, 0),
         OpError::InTxn { index, cause } => {
             // `operation` counts from 1, because 0 stands for an error outside a transaction.
             proto::OpErrorRecord { operation: index + 1, ..error_to_proto(cause) }
@@ -278,6 +279,7 @@ fn error_from_proto(proto: &proto::OpErrorRecord) -> Option<OpError> {
         20 => OpError::OtherIdentities { session: session()? },
         22 => OpError::ScanExpired { zxid: Zxid::new(proto.a) },
         23 => OpError::NotRebuildable { path: path(&proto.path)? },
+        24 => OpError::Ephemeral { path: path(&proto.path)? },
         _ => return None,
     })
 }
@@ -363,6 +365,7 @@ mod tests {
             Err(OpError::OtherIdentities { session: SessionId::new(9).unwrap() }),
             Err(OpError::NoChildrenForEphemerals { path: path.clone() }),
             Err(OpError::NotRebuildable { path: path.clone() }),
+            Err(OpError::Ephemeral { path: path.clone() }),
             Err(OpError::Root),
             Err(OpError::ScanExpired { zxid: Zxid::new(4) }),
             Err(OpError::EphemeralWithoutSession),

@@ -182,10 +182,10 @@ fn decode_replacement(
         before.mzxid = stat.mzxid;
         before.mtime_ms = stat.mtime_ms;
         before.version = stat.version;
-        // A put makes a container persistent, or sets a TTL. No other write changes a lifetime.
+        // A write can make a znode persistent, or set a TTL, but never makes it a container.
         if matches!(
             (stat.lifetime, now.lifetime()),
-            (Lifetime::Container, Lifetime::Unlimited) | (_, Lifetime::Ttl(_))
+            (Lifetime::Container | Lifetime::Ttl(_), Lifetime::Unlimited) | (_, Lifetime::Ttl(_))
         ) {
             check(now.owner.is_none(), "an ephemeral znode had a lifetime")?;
             let earlier = Stat { aversion: now.aversion(), ..stat };

@@ -326,6 +326,7 @@ impl Node {
             return Err(SubmitError::DiskFull);
         }
         txn.check_created_paths()?;
+        txn.check_depth()?;
         match txn.reserved_path(writer) {
             Some(path) => Err(SubmitError::Reserved { path: path.to_owned() }),
             None => Ok(()),

@@ -32,7 +32,7 @@ use crate::{
     mutant::Mutant,
     namespace::{Change, Namespace, TxnAcls},
     op::{EventKind, EventList, Filter, Identities, Op, Txn},
-    path::Path,
+    path::{Path, SubtreeRoots},
     request::{Access, Output, Watch, WatchEnd, WatchId},
 };
 
@@ -43,10 +43,11 @@ pub(crate) struct Watches {
     /// The watches that wait for the member to regain its state.
     deferred: Deferred,
     /// The indexes by watched path, one for each kind of filter. They have all watches that are up
-    /// to date, and some that lag. They are never iterated, so their order cannot affect a run.
+    /// to date, and some that lag. Their order never affects a run.
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
+    subtree_roots: SubtreeRoots,
     runnable: Runnable,
     /// The watches that were up to date when the state was replaced, and have not caught up yet.
     resuming: BTreeSet<WatchId>,
@@ -473,6 +474,9 @@ impl Watches {
     }
 
     fn enter_index(&mut self, id: WatchId, filter: &Filter) {
+        if let Filter::Subtree(root) = filter {
+            self.subtree_roots.add(root, self.by_subtree.keys());
+        }
         self.index(filter).entry(filter.path().clone()).or_default().insert(id);
     }
 
@@ -503,7 +507,7 @@ impl Watches {
             }
         }
         if !self.by_subtree.is_empty() {
-            for ids in path.upward().filter_map(|path| self.by_subtree.get(path)) {
+            for ids in self.subtree_roots.above(path).filter_map(|root| self.by_subtree.get(root)) {
                 visit(ids);
             }
         }

@@ -13,6 +13,8 @@ use rustix::{
     io::Errno,
 };
 
+use crate::platform::Space;
+
 /// Opens a file with the given options. On Windows, this waits while another program has the file
 /// open.
 pub(crate) fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
@@ -97,6 +99,11 @@ pub(crate) fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
+/// Ends the lock for all copies of the descriptor.
+pub(crate) fn unlock(file: &File) -> io::Result<()> {
+    Ok(flock(file, FlockOperation::Unlock)?)
+}
+
 /// Returns whether the system reports that no directory has an entry for `file`.
 pub(crate) fn lacks_links(file: &File) -> bool {
     rustix::fs::fstat(file).is_ok_and(|stat| stat.st_nlink == 0)
@@ -129,10 +136,12 @@ pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
     }
 }
 
-/// Returns the space that this user may still fill in the file system of `dir`.
-pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+/// Returns the space that this user may still fill in the file system of `dir`, and the size of
+/// that file system.
+pub(crate) fn space(dir: &Path) -> io::Result<Space> {
     let disk = statvfs(dir)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Ok(Space { free_bytes: bytes(disk.f_bavail), total_bytes: bytes(disk.f_blocks) })
 }
 
 /// Turns direct I/O on or off. Fails if the platform or the file system does not support it.

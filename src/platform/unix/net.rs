@@ -33,6 +33,11 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(listener))
 }
 
+/// Frees the port for all copies of the descriptor, where the system allows that.
+pub(crate) fn stop_listening(listener: &TcpListener) {
+    let _ = rustix::net::shutdown(listener, rustix::net::Shutdown::Both);
+}
+
 /// Changes the length of the kernel's accept queue, where the system allows that. A second `listen`
 /// does this on Unix.
 pub(crate) fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {

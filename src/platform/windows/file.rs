@@ -69,6 +69,10 @@ pub(crate) fn lock(file: &File) -> io::Result<()> {
     retry(UNLOCK_TIMEOUT, is_locked, || Ok(fs4::FileExt::try_lock(file)?))
 }
 
+pub(crate) fn unlock(file: &File) -> io::Result<()> {
+    fs4::FileExt::unlock(file)
+}
+
 /// Returns `false`, because the standard library has no stable access to the number of links.
 pub(crate) fn lacks_links(_: &File) -> bool {
     false
@@ -99,8 +103,12 @@ pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ERROR_INVALID_FUNCTION | ERROR_NOT_SUPPORTED))
 }
 
-pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
-    fs4::available_space(dir)
+pub(crate) fn space(dir: &Path) -> io::Result<crate::platform::Space> {
+    let disk = fs4::statvfs(dir)?;
+    Ok(crate::platform::Space {
+        free_bytes: disk.available_space(),
+        total_bytes: disk.total_space(),
+    })
 }
 
 /// Direct I/O is not supported, because Windows allows that choice only when a file is opened.

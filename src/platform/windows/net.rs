@@ -57,6 +57,9 @@ fn bind_once(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(socket.into()))
 }
 
+/// A new process inherits no socket here.
+pub(crate) fn stop_listening(_: &TcpListener) {}
+
 /// Windows ignores a second `listen`, so [`bind`] sets a backlog that suits all listeners.
 pub(crate) fn set_backlog(_: &TcpListener, _: i32) -> io::Result<()> {
     Ok(())

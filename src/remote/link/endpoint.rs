@@ -142,10 +142,6 @@ impl Endpoint for Link {
         true
     }
 
-    fn failed_addresses(&self) -> Option<&str> {
-        if self.is_up() { None } else { self.failed_addresses.as_deref() }
-    }
-
     fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
         // The TTL is shortened by the drift, because the leader's clock may run faster.
         lease_deadline(requested_at, ttl, self.options.max_drift_ppm)

@@ -23,6 +23,7 @@ mod endpoint;
 mod invariants;
 mod keep_alives;
 mod liveness;
+mod loads;
 mod pages;
 mod refusals;
 mod requests;
@@ -138,11 +139,10 @@ pub(crate) struct Link {
     unchecked_claims: BTreeSet<(SessionId, u64)>,
     /// The changes in the status of claims, until the host takes them.
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
-    /// New watches that are not established yet, each with the time of its last progress.
+    /// The new watches and the loads in progress, each with the time of its last progress.
     arming_watches: BTreeMap<u64, Duration>,
-    /// The watches that keep a local copy of znodes current, and whose znodes must be loaded again.
-    /// That starts as soon as no request is in flight.
-    reloads: Vec<u64>,
+    /// The shortest time from the request for a chunk of content to its arrival on this connection.
+    fastest_chunk: Option<Duration>,
     /// The shortest TTL of any session or lease, updated at each tick.
     ttl_min: Duration,
     /// The requests for a status, an image and the like, by number.
@@ -233,6 +233,10 @@ pub(crate) enum LinkEvent {
     Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
     /// The initial znodes of a watch, which precede its first event.
     Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
+    /// Responses may overtake the events of a follower, until its next progress notification.
+    Behind(WatchId),
+    /// The watch of a follower has ended, because its changes leave no room for its content.
+    ChangesTooFast(WatchId),
     /// The member's report of what ACLs hide from the watch of a follower.
     Access(WatchId, Access),
     /// A watch could not be registered.
@@ -276,7 +280,7 @@ impl Link {
             unchecked_claims: BTreeSet::new(),
             claim_updates: VecDeque::new(),
             arming_watches: BTreeMap::new(),
-            reloads: Vec::new(),
+            fastest_chunk: None,
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
             is_address_learned: false,
@@ -349,7 +353,7 @@ impl Link {
         self.watches_to_retry.clear();
         self.lagging_watches.clear();
         self.unchecked_claims.clear();
-        self.reloads.clear();
+        self.fastest_chunk = None;
 
         // These outlive the connection, and are resumed on the next one.
         for session in self.sessions.values_mut() {
@@ -358,6 +362,7 @@ impl Link {
         for watch in self.watches.values_mut() {
             watch.connection_lost();
         }
+        self.give_up_broken_loads();
         for request in self.admin_requests.values_mut() {
             request.disconnected();
         }
@@ -367,6 +372,11 @@ impl Link {
     /// Records the addresses that failed since the last connection, each with its error.
     pub(crate) fn set_failed_addresses(&mut self, members: String) {
         self.failed_addresses = Some(members);
+    }
+
+    /// Returns those addresses and errors while the link has no usable member.
+    pub(crate) fn failed_addresses(&self) -> Option<&str> {
+        if self.is_up() { None } else { self.failed_addresses.as_deref() }
     }
 
     /// Returns the reason to close the connection and fail over, if there is one.
@@ -448,7 +458,6 @@ impl Link {
         self.time_out_requests();
         self.time_out_admin_requests();
         self.time_out_watches();
-        self.start_reloads();
         self.check_connection();
         self.check_liveness();
         self.finish_leaving();
@@ -480,13 +489,7 @@ impl Link {
         let is_leaving =
             matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Leaving { .. });
         if is_leaving && !self.is_needed_while_leaving(number, &what) {
-            // The message is discarded. If it belongs to a watch, the later events of that watch
-            // would move its resume position past this message. `disconnected` marks the watch as
-            // not requested, so that those are discarded too.
-            if let Some(watch) = self.watches.get_mut(&number) {
-                watch.disconnected();
-            }
-            return;
+            return self.ignore_watch(number);
         }
         if self.admin_requests.contains_key(&number) {
             return self.handle_admin_response(number, what);
@@ -500,7 +503,12 @@ impl Link {
         if self.discard_if_superseded(number) {
             return;
         }
+        if let Some(what) = self.defer_during_transfer(number, what) {
+            self.handle_payload(number, what);
+        }
+    }
 
+    fn handle_payload(&mut self, number: u64, what: ServerPayload) {
         match what {
             // The chunks of pending admin requests were handled above.
             ServerPayload::Chunk { last, .. } => self.discard_late_chunk(number, last),
@@ -589,6 +597,8 @@ impl LinkEvent {
             Self::Refused(..) | Self::Withheld(_) | Self::AdminResponse(..) => true,
             Self::Armed { .. }
             | Self::Content { .. }
+            | Self::Behind(_)
+            | Self::ChangesTooFast(_)
             | Self::Access(..)
             | Self::Unarmed(..)
             | Self::NoRoom(..) => false,

@@ -10,12 +10,15 @@
 
 use std::num::NonZeroU32;
 
-use super::{Link, LinkEvent, check_caller};
+use super::{
+    Link, LinkEvent, check_caller,
+    loads::{Follower, LoadStage},
+};
 use crate::{
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
     op::{Event, Filter},
-    remote::{ClientMessage, ClientPayload, ZnodeEntry, edits::Base},
+    remote::{ClientMessage, ClientPayload, edits::Base},
     request::{Caller, Claim, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -28,18 +31,13 @@ pub(super) struct LinkWatch {
     granted: u32,
     /// The claim that this entry stands for, if any. See the module `claims`.
     pub(super) claim: Option<Claim>,
-    /// The state of the content, if the watch belongs to a follower.
-    content: Option<FollowerLoading>,
-    /// The newest zxid that the client had seen when it requested the content. Older content would
-    /// move the follower back in time.
-    content_floor: Zxid,
-    /// The content received so far.
-    znodes: Vec<ZnodeEntry>,
+    /// Set if the watch belongs to a follower.
+    pub(super) follower: Option<Follower>,
     /// The events of a transaction whose last part has not arrived.
     first_events: Vec<Event>,
     /// The data that was delivered last, if the member may send the next value as *edits*: only the
     /// lines that differ from this data.
-    base: Option<Base>,
+    pub(super) base: Option<Base>,
     /// Whether the watch was requested from the current member.
     pub(super) is_requested: bool,
     /// Whether that request still waits in the link. Credit and requests for progress wait too,
@@ -48,7 +46,7 @@ pub(super) struct LinkWatch {
     /// Whether any member has confirmed the registration, and the application was told.
     pub(super) is_established: bool,
     /// The zxid and lineage up to which all events were delivered.
-    cursor: Option<(Zxid, Lineage)>,
+    pub(super) cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
     is_replaying: bool,
     /// The number of consecutive connections that have ended during a replay. A member closes a
@@ -72,32 +70,21 @@ pub(super) enum Purpose {
     Claim(Claim),
 }
 
-/// The progress of loading a follower's znodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum FollowerLoading {
-    /// The znodes have not all arrived.
-    Pending,
-    /// The events from the time of the transfer have not all arrived.
-    CatchingUp,
-    /// The follower has caught up once.
-    Done,
-}
-
 impl LinkWatch {
     fn needs_content(&self) -> bool {
-        self.content == Some(FollowerLoading::Pending)
+        self.follower.as_ref().is_some_and(Follower::needs_content)
     }
 
     /// Returns whether the member may send edits in place of whole values. Only the follower of a
     /// value asks for them: it keeps its data anyway, so a base costs it no memory.
-    fn takes_edits(&self) -> bool {
-        self.content.is_some() && matches!(self.watch.filter, Filter::Node(_))
+    pub(super) fn takes_edits(&self) -> bool {
+        self.follower.is_some() && matches!(self.watch.filter, Filter::Node(_))
     }
 
     /// Returns the credit that the member should have. Responses overtake the events for which the
     /// member has no credit, so it gets all of the application's, except during a replay.
     fn target_credit(&self) -> u32 {
-        if self.content.is_some() {
+        if self.follower.is_some() {
             // A follower consumes its events at once, so it needs no limit.
             return u32::MAX;
         }
@@ -120,22 +107,24 @@ impl LinkWatch {
         if self.is_requested && self.is_replaying {
             self.failed_replays = FAILED_REPLAYS_MAX.min(self.failed_replays + 1);
         }
-        if self.failed_replays == FAILED_REPLAYS_MAX && self.content.is_some() {
-            self.content = Some(FollowerLoading::Pending);
-        }
         self.disconnected();
+        if let (Some(follower), FAILED_REPLAYS_MAX) = (&mut self.follower, self.failed_replays) {
+            follower.stage = LoadStage::Wanted;
+        }
     }
 
     /// Discards incomplete content and events, so that the watch can be requested again.
     pub(super) fn disconnected(&mut self) {
         self.is_requested = false;
-        self.znodes.clear();
+        if let Some(follower) = &mut self.follower {
+            follower.abandon_transfer();
+        }
         self.first_events = Vec::new();
     }
 
     /// Marks the watch as requested, and returns the request, which resumes at the cursor. `seen`
     /// is the newest zxid that the client has seen.
-    fn start_request(&mut self, seen: Zxid) -> ClientPayload {
+    pub(super) fn start_request(&mut self, seen: Zxid) -> ClientPayload {
         self.is_requested = true;
         self.is_unsent = true;
         // A resumed watch replays events from the history, and so does a new one that starts in the
@@ -145,8 +134,10 @@ impl LinkWatch {
         self.is_replaying = self.is_established || (self.watch.from.is_some() && has_large_credit);
         self.granted = self.target_credit();
         self.catch_up_events_left =
-            if self.content.is_some() { u32::MAX } else { self.watch.credit };
-        self.content_floor = seen;
+            if self.follower.is_some() { u32::MAX } else { self.watch.credit };
+        if let Some(follower) = &mut self.follower {
+            follower.floor = seen;
+        }
 
         let mut watch = Watch { credit: self.granted, ..self.watch.clone() };
         // Without progress notifications, an idle watch's cursor would fall out of the history.
@@ -165,7 +156,7 @@ impl LinkWatch {
             watch,
             content: self.needs_content(),
             takes_edits: self.takes_edits(),
-            takes_reports: self.content.is_some(),
+            takes_reports: self.follower.is_some(),
         }
     }
 
@@ -204,9 +195,7 @@ impl Link {
             watch,
             granted: 0,
             claim: None,
-            content: None,
-            content_floor: Zxid::ZERO,
-            znodes: Vec::new(),
+            follower: None,
             first_events: Vec::new(),
             base: None,
             is_requested: false,
@@ -220,11 +209,7 @@ impl Link {
         };
         match purpose {
             Purpose::Events => {}
-            Purpose::Content => {
-                state.content = Some(FollowerLoading::Pending);
-                // The progress notification shows that the follower has caught up.
-                state.wanted_progress = Some(Zxid::ZERO);
-            }
+            Purpose::Content => state.follower = Some(Follower::new()),
             Purpose::Claim(claim) => state.claim = Some(claim),
         }
         self.watches.insert(number, state);
@@ -256,8 +241,7 @@ impl Link {
 
         // An established watch lags from now on, even if it must first wait for its session to be
         // attached. A watch without credit could never catch up, so it holds back nothing.
-        let lags = state.is_established && state.target_credit() > 0;
-        if lags {
+        if state.is_established && state.target_credit() > 0 {
             self.lagging_watches.insert(number);
         }
         // The watch of a session waits for its attachment, after which `arm_all_of` requests it.
@@ -276,45 +260,27 @@ impl Link {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         watch.is_unsent = false;
         // The notification follows all replayed events, and so marks the end of the replay.
-        if watch.is_replaying || watch.wanted_progress.is_some() {
+        if watch.is_replaying || watch.wanted_progress.is_some() || watch.follower.is_some() {
             self.outbox.push_front(ClientMessage { number, what: ClientPayload::Progress });
+        }
+        // A member registers the watch without credit until it has sent the last chunk. The events
+        // would wait in its history, which writes elsewhere can exhaust before that.
+        if watch.needs_content() && !watch.takes_edits() && !Mutant::LoadOutlastsHistory.active() {
+            let what = ClientPayload::Credit(watch.granted);
+            self.outbox.push_front(ClientMessage { number, what });
         }
         self.top_up_credit(number);
     }
 
-    /// Loads a follower's znodes again. New requests wait until that is done.
-    pub(super) fn reload_watch(&mut self, number: u64) {
-        let Some(watch) = self.watches.get_mut(&number) else { return };
-        let was_loading = watch.needs_content();
-        watch.content = Some(FollowerLoading::Pending);
-        // A watch that is not requested gets the content with its next request, and one that is
-        // loading gets it from the current transfer.
-        if !was_loading && watch.is_requested {
-            self.lagging_watches.insert(number);
-            self.reloads.push(number);
-            self.start_reloads();
-        }
-    }
-
-    /// Requests the content of the watches in `reloads`, once no request is in flight. Until then,
-    /// the old watches must deliver the events that precede the responses.
-    pub(super) fn start_reloads(&mut self) {
-        if self.reloads.is_empty() || self.pending.values().any(|request| request.in_flight) {
-            return;
-        }
-        for number in std::mem::take(&mut self.reloads) {
-            if let Some(watch) = self.watches.get_mut(&number) {
-                watch.disconnected();
-            }
-            self.arm(number);
-        }
-    }
-
-    /// Fails the new watches that have made no progress within the request timeout.
+    /// Fails the new watches and the loads that have made no progress within the request timeout.
     pub(super) fn time_out_watches(&mut self) {
         let Some(cutoff) = self.now.checked_sub(self.options.request_timeout) else { return };
         let late = self.arming_watches.iter().filter(|(_, since)| **since <= cutoff);
         for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
+            if self.watches[&watch.0].follower.as_ref().is_some_and(Follower::has_mostly_changes) {
+                self.give_up_load(watch.0);
+                continue;
+            }
             self.end_watch(watch);
             // If connections have failed meanwhile, the error names their addresses and errors.
             let tried = self.failed_addresses.clone();
@@ -338,7 +304,7 @@ impl Link {
     }
 
     /// Records that a watch has caught up, or cannot make further progress now.
-    fn caught_up(&mut self, number: u64) {
+    pub(super) fn caught_up(&mut self, number: u64) {
         if self.lagging_watches.remove(&number) && !self.is_catching_up() {
             self.send_all();
         }
@@ -361,13 +327,14 @@ impl Link {
     /// Handles the member's confirmation that it has registered a watch at `zxid`.
     pub(super) fn handle_armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
         let Some(state) = self.watches.get_mut(&number) else { return };
-        if state.needs_content() && zxid < state.content_floor {
-            state.disconnected();
-            return self.leave("its tree is older than one that this client has seen");
+        let is_older = |follower: &Follower| follower.needs_content() && zxid < follower.floor;
+        if state.follower.as_ref().is_some_and(is_older) {
+            self.leave("its tree is older than one that this client has seen");
+            return self.ignore_watch(number);
         }
 
         // A follower can still time out, until it has its content and has caught up.
-        if state.content.is_none() {
+        if state.follower.is_none() {
             self.arming_watches.remove(&number);
         }
         // A resumed watch keeps its cursor, because the events up to `zxid` have yet to arrive.
@@ -379,34 +346,13 @@ impl Link {
         }
     }
 
-    /// Stores a chunk of a follower's content, and either requests the next one or reports all of
-    /// it.
-    pub(super) fn handle_content(
-        &mut self,
-        number: u64,
-        zxid: Zxid,
-        nodes: Vec<ZnodeEntry>,
-        last: bool,
-    ) {
-        let lineage = self.affinity.lineage();
-        let Some(state) = self.watches.get_mut(&number) else { return };
-        if state.takes_edits() && !nodes.is_empty() {
-            state.base = Base::of_content(zxid, &nodes);
+    /// Discards the further messages of a watch on this connection, after one was discarded. They
+    /// would move its cursor past that message.
+    pub(super) fn ignore_watch(&mut self, number: u64) {
+        if let Some(watch) = self.watches.get_mut(&number) {
+            watch.disconnected();
+            self.fall_behind(number);
         }
-        state.znodes.extend(nodes);
-        if let Some(progress_at) = self.arming_watches.get_mut(&number) {
-            *progress_at = self.now;
-        }
-        if !last {
-            self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
-            return;
-        }
-
-        state.content = Some(FollowerLoading::CatchingUp);
-        state.cursor = Some((zxid, lineage));
-        let nodes = std::mem::take(&mut state.znodes);
-        self.note_zxid(zxid);
-        self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
     }
 
     /// Stores a part of a transaction's events. They are delivered together with the last part.
@@ -425,9 +371,8 @@ impl Link {
         match state.base.as_ref().and_then(|base| base.restore(base_zxid, event)) {
             Some(event) => self.handle_events(number, event.zxid, vec![event]),
             None => {
-                // Later messages must not move the cursor past this event.
-                state.disconnected();
                 self.leave("it sent invalid edits to a followed value");
+                self.ignore_watch(number);
             }
         }
     }
@@ -471,17 +416,20 @@ impl Link {
         let lineage = self.affinity.lineage();
         let Some(state) = self.watches.get_mut(&number) else { return };
         state.advance_cursor(zxid, lineage);
-        match state.content {
-            // This notification comes from the old watch, which a reload is about to replace. It
-            // does not show that the follower has caught up.
-            Some(FollowerLoading::Pending) => return,
-            Some(_) => state.content = Some(FollowerLoading::Done),
-            None => {}
+        let mut was_behind = false;
+        if let Some(follower) = &mut state.follower {
+            // The notification does not show that a follower without its content has caught up.
+            if follower.needs_content() {
+                return;
+            }
+            follower.stage = LoadStage::Done;
+            was_behind = std::mem::take(&mut follower.is_behind);
         }
         self.arming_watches.remove(&number);
 
         // The link also asks for notifications of its own, which the application must not see.
-        let is_wanted = state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
+        let is_wanted =
+            was_behind || state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
         // A notification below the wanted zxid answers an earlier request. `wanted_progress` then
         // stays, and another notification follows.
         state.wanted_progress.take_if(|wanted| *wanted <= zxid);
@@ -505,7 +453,7 @@ impl Link {
             .watches
             .iter()
             .filter(|(_, state)| state.cursor.is_some() || state.watch.from.is_some())
-            .map(|(&number, state)| (number, state.content.is_some()))
+            .map(|(&number, state)| (number, state.follower.is_some()))
             .partition(|(_, is_follower)| *is_follower);
         for (number, _) in followers {
             self.reload_watch(number);
@@ -522,18 +470,19 @@ impl Link {
     pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         match cause {
-            // A follower that has missed events is reloaded before any further response. If the
-            // history runs out again during that reload, the watch ends, so that requests do not
-            // wait forever.
-            WatchEnd::Compacted { .. } if watch.content == Some(FollowerLoading::Done) => {
-                watch.content = Some(FollowerLoading::Pending);
+            // A follower that has missed events is reloaded before any further response.
+            WatchEnd::Compacted { .. }
+                if matches!(watch.follower, Some(Follower { stage: LoadStage::Done, .. })) =>
+            {
                 watch.disconnected();
+                self.reload_watch(number);
                 // While the watch lags, no request is sent. Otherwise responses may already be on
                 // their way, and only leaving the member discards them.
                 if self.lagging_watches.contains(&number) {
                     self.arm(number);
                 } else {
                     self.leave("it has skipped events of a followed path");
+                    self.fall_behind(number);
                 }
             }
             // Either the session is attached again, or its end is reported separately.
@@ -544,6 +493,11 @@ impl Link {
                 }
             }
             WatchEnd::NodeEnded => self.leave("its node has stopped"),
+            // The member may already have the request for a reload, which must be cancelled.
+            cause if watch.needs_content() => {
+                self.end_watch(WatchId(number));
+                self.emit(Output::WatchEnded { watch: WatchId(number), cause });
+            }
             cause => {
                 self.remove_watch(number);
                 self.emit(Output::WatchEnded { watch: WatchId(number), cause });

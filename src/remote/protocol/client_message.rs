@@ -267,7 +267,8 @@ fn request_to_proto(request: &Request) -> client_message_record::Kind {
 }
 
 fn request_txn_to_proto(txn: &Txn) -> proto::TxnRecord {
-    proto::TxnRecord { is_of_application: txn.is_of_application(), ..txn_to_proto(txn) }
+    let is_of_application = txn.is_of_application();
+    proto::TxnRecord { is_of_application, has_sets_of_recipe: false, ..txn_to_proto(txn) }
 }
 
 /// A client of 0.9 does not tell the writes of its recipes from others, so all count as those.

@@ -314,8 +314,7 @@ impl ConnectionBacklog {
         }
         if let ServerPayload::Content { zxid, nodes, .. } = &what {
             // The initial content of a watch is the data that its first edits (changed lines) refer
-            // to. It is sent in chunks, and a large value fills its chunk, so an empty one follows
-            // to mark the end. That empty chunk must not replace the data.
+            // to.
             if !nodes.is_empty() {
                 self.edits.replace(number, Base::of_content(*zxid, nodes));
             }

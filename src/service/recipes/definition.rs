@@ -187,7 +187,7 @@ impl Definition {
                 ops.extend(restart_grace(part)?);
             }
         }
-        let txn = ops.into_iter().fold(txn, Txn::then);
+        let txn = ops.into_iter().fold(txn, Txn::then).with_parents(self.is_container);
         let Err(error) = writer.txn(txn.for_recipe()).await else { return Ok(Some(data)) };
 
         match (error.op_cause(), self.path.parent()) {

@@ -8,7 +8,7 @@ use crate::{
     client::{Completion, Error, state::followed::Scope},
     recipes::layout::{ContenderRole, sequence},
     service::{
-        Candidate, Followed, Service, Term, WhileHeld,
+        Candidate, Followed, JobOutput, Service, Term, WhileHeld,
         job::{JobCall, Kind},
         reporter,
         snapshots::Znodes,
@@ -26,13 +26,13 @@ impl Service {
     /// lease before each poll of the job. If the leadership is lost, it drops the job and campaigns
     /// again.
     ///
-    /// If the job completes while it leads, this resigns and returns the job's output. Resigning
+    /// If the job completes while it leads, this resigns and returns the job's value. Resigning
     /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
     /// the future also resigns.
     ///
     /// A [shutdown](Self::close) ends the term at once, unless the job has looked at its
     /// [notice](Term::stopping) before. Such a job gets 5 s to return. A job that panics or
-    /// [fails](Term::fail) ends the call, unless the service has a
+    /// [returns an `Err`](JobOutput) ends the call, unless the service has a
     /// [failure policy](Self::with_failure_policy).
     ///
     /// An instance that cannot write while the cluster can, because its disk is full, stops
@@ -60,10 +60,11 @@ impl Service {
     /// # }
     /// ```
     #[doc(alias = "election", alias = "campaign", alias = "LeaderLatch")]
-    pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
+    pub fn lead<F, J, O>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J, O::Value>
     where
         F: FnMut(Term) -> J,
-        J: Future,
+        J: Future<Output = O>,
+        O: JobOutput,
     {
         // The last argument starts the job for one term. It gets the job in an `Option`, because a
         // lock takes its job out, whereas an election keeps it for the next term.
@@ -72,6 +73,7 @@ impl Service {
             Kind::Leadership,
             job,
             |job, term| job.as_mut().map(|job| job(term)),
+            Term::accept,
         )
     }
 
@@ -80,7 +82,7 @@ impl Service {
     ///
     /// The job must check [`Term::is_held`] before each step, and return when that is false. Its
     /// output is then discarded, and this campaigns again. If the job returns while it leads, this
-    /// resigns and returns its output.
+    /// resigns and returns its value.
     ///
     /// # Errors
     ///
@@ -96,11 +98,11 @@ impl Service {
     /// })
     /// # }
     /// ```
-    pub fn lead_blocking<T>(
+    pub fn lead_blocking<O: JobOutput>(
         &self,
         path: impl AsRef<str>,
-        job: impl FnMut(Term) -> T,
-    ) -> Result<T, Error> {
+        job: impl FnMut(Term) -> O,
+    ) -> Result<O::Value, Error> {
         self.lead_with_blocking(path, Bytes::new(), job)
     }
 
@@ -124,21 +126,23 @@ impl Service {
     /// # }
     /// ```
     #[doc(alias = "proclaim")]
-    pub fn lead_with<F, J>(
+    pub fn lead_with<F, J, O>(
         &self,
         path: impl AsRef<str>,
         value: impl Into<Bytes>,
         job: F,
-    ) -> WhileHeld<F, J>
+    ) -> WhileHeld<F, J, O::Value>
     where
         F: FnOnce(Term) -> J + Clone,
-        J: Future,
+        J: Future<Output = O>,
+        O: JobOutput,
     {
         WhileHeld::new(
             self.candidacy(path.as_ref(), value.into()),
             Kind::Leadership,
             job,
             |job, term| job.clone().map(|job| job(term)),
+            Term::accept,
         )
     }
 
@@ -148,17 +152,17 @@ impl Service {
     /// # Errors
     ///
     /// Fails as [`lead`](Self::lead) does.
-    pub fn lead_with_blocking<T>(
+    pub fn lead_with_blocking<O: JobOutput>(
         &self,
         path: impl AsRef<str>,
         value: impl Into<Bytes>,
-        mut job: impl FnMut(Term) -> T,
-    ) -> Result<T, Error> {
+        mut job: impl FnMut(Term) -> O,
+    ) -> Result<O::Value, Error> {
         let mut call = JobCall::new(self.candidacy(path.as_ref(), value.into()), Kind::Leadership);
         loop {
             // A term that was lost before the job returned has no output, so campaign again.
-            if let Some(output) = call.run_blocking(&mut job)? {
-                return Ok(output);
+            if let Some(value) = call.run_blocking(|term| term.accept(job(term.clone())))? {
+                return Ok(value);
             }
         }
     }

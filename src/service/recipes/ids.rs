@@ -5,7 +5,8 @@
 //!
 //! A cluster with an anchor can be replaced by one with an empty tree, which has forgotten that
 //! number. Each such cluster therefore has an *allotment*, a range of ids that no other cluster
-//! uses.
+//! uses. Any other cluster loses reservations only in a restore or a rescue, after which the number
+//! jumps as far as the zxids have.
 
 use std::{
     fmt,
@@ -27,11 +28,12 @@ use super::{
 };
 use crate::{
     client::Error,
+    id::Zxid,
     mutant::Mutant,
-    namespace::RESTORE_JUMP,
+    namespace::{RESTORE_JUMP, may_have_been_restored},
     op::reserved,
     path::Path,
-    request::Consistency,
+    request::{Consistency, ReadOp},
     service::{
         Operation, Service,
         inner::{Inner, Latch},
@@ -66,10 +68,10 @@ impl Service {
 /// The ids of one source grow. Those of different sources interleave, and the rest of a block is
 /// lost when its source is dropped, so keep the source.
 ///
-/// Ids repeat if the cluster loses a reservation: when the znode is deleted, an older backup is
-/// restored, or a rescue continues from a member that lacks the latest writes. Before ids are used
-/// again after that, continue above the highest that may have been reserved, with
-/// [`starting_at`](Self::starting_at). Fencing tokens do not repeat after a restore or rescue.
+/// After a restore or a rescue, the ids skip those that the lost cluster may have issued. They jump
+/// as far as the fencing tokens: by 2^40 plus the Unix time in microseconds, about 1.8 * 10^15. Two
+/// restores of one backup are thus a million ids apart for each second between them. A path that is
+/// first used in such a cluster starts at its current token. Ids repeat if the znode is deleted.
 ///
 /// In a cluster with an [anchor](crate::member::Builder::anchor), ids do not repeat after a rescue
 /// or in an empty tree either. They start at the first fencing token of the cluster, which is at
@@ -200,12 +202,16 @@ impl Ids {
     /// Raises the stored number by a block within `allotment`, and returns that block.
     async fn reserve_within(&self, allotment: &Range<u64>) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
-        let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
+        let (stored, stat) = self.service.read(path.clone()).await?.unzip();
+        let zxid = self.service.client.read(ReadOp::Barrier, Consistency::Linearizable).await?.zxid;
         // An empty znode has no `MARKER` yet, but may be the path of a lock or an election.
         // `check_unused` takes the marker only to name the expected use in its error.
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }
+
+        let written_at = stat.filter(|stat| stat.data_length > 0).map(|stat| stat.mzxid);
+        let jump = self.jump_after_restore(written_at, zxid).await?;
 
         // The reads may have waited for a quorum. If this task has the only reference to the state,
         // the source and all its callers have gone since, and nobody could use the block.
@@ -214,22 +220,42 @@ impl Ids {
         }
 
         let writer = Writer::Service(Arc::clone(&self.service));
-        writer.modify_for_recipe(&path, |old| self.next_block(&path, old, allotment)).await?
+        let next_block = |old: Option<Bytes>| {
+            // A source that has written since the read has made the jump.
+            let is_first =
+                old.as_deref().unwrap_or_default() == stored.as_deref().unwrap_or_default();
+            self.next_block(&path, old, allotment, if is_first { jump } else { 0 })
+        };
+        writer.modify_for_recipe(&path, next_block).await?
     }
 
-    /// Chooses the block that follows the stored value `old`. Returns the data to store, and the
-    /// block.
+    /// Returns the number of ids to skip because a restore or a rescue may have lost reservations.
+    /// `written_at` is the zxid of the last one that the tree has, and `zxid` that of the tree.
+    async fn jump_after_restore(&self, written_at: Option<Zxid>, zxid: Zxid) -> Result<u64, Error> {
+        // With an anchor, the allotment skips those ids.
+        let is_restored = self.lacks_anchor.load(Ordering::Relaxed)
+            && match written_at {
+                Some(written_at) => may_have_been_restored(written_at, zxid),
+                // The lost cluster may have created the znode after its backup.
+                None => !self.service.client.status().await?.predecessors.is_empty(),
+            };
+        Ok(if is_restored { zxid.as_u64() - written_at.unwrap_or_default().as_u64() } else { 0 })
+    }
+
+    /// Chooses the block that follows the stored value `old` at a distance of `jump`. Returns the
+    /// data to store, and the block.
     fn next_block(
         &self,
         path: &Path,
         old: Option<Bytes>,
         allotment: &Range<u64>,
+        jump: u64,
     ) -> Result<(Bytes, Range<u64>), Error> {
         let start = match old.filter(|old| !old.is_empty()) {
             Some(old) => parse(&old).ok_or_else(|| conflict(path, &old, "a source of ids"))?,
             None => 0,
         };
-        let start = start.max(self.first).max(allotment.start);
+        let start = start.max(self.first).max(allotment.start).saturating_add(jump);
         if self.first > allotment.end {
             let limit = format!("below {}, in this cluster with an anchor", allotment.end);
             return Err(Error::invalid("first id", self.first, limit));
@@ -297,7 +323,7 @@ mod tests {
             let ids = service.ids("/ids", 10).starting_at(first);
             ids.state.lock().waiting = waiting;
             let old = Some(format!("{MARKER}{stored}").into());
-            let block = match ids.next_block(&Path::root(), old, &(100..200)) {
+            let block = match ids.next_block(&Path::root(), old, &(100..200), 0) {
                 Ok((data, block)) => {
                     assert_eq!(parse(&data), Some(block.end));
                     Ok(block)

@@ -236,7 +236,9 @@ impl Lock {
     /// Fails as [`run`](Self::run) does.
     pub fn run_blocking<T>(&self, work: impl FnOnce(Term) -> T) -> Result<T, Error> {
         // There is no output if the lock was lost before the work returned.
-        JobCall::new(self.0.clone(), Kind::Lock).run_blocking(work)?.ok_or(Error::LockLost)
+        JobCall::new(self.0.clone(), Kind::Lock)
+            .run_blocking(|term| Some(work(term)))?
+            .ok_or(Error::LockLost)
     }
 }
 

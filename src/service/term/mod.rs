@@ -9,12 +9,13 @@
 //! - `verdict` and `fallible`: the failure of the job.
 //! - `observed`: the facts that the reporter needs.
 
-mod fallible;
 mod inner_lock;
 mod observed;
+mod output;
 mod shutdown;
 mod verdict;
 
+pub use self::output::JobOutput;
 use std::{
     fmt,
     sync::{
@@ -228,7 +229,7 @@ impl Term {
     /// with [`Error::JobFailed`].
     ///
     /// If the job was interrupted before, that has probably caused the error, which is then only
-    /// logged. [`fail_on_error`](Self::fail_on_error) calls this for a job that uses `?`.
+    /// logged. Except under a lock, [returning an `Err`](JobOutput) has the same effect.
     ///
     /// ```no_run
     /// # async fn example(term: quorate::service::Term) {

@@ -1,77 +1,101 @@
-//! The adapters for jobs that return a `Result`.
+//! The outputs of the jobs that move between instances (docs/jobs.md, "Failures").
 
-use std::{error::Error, iter};
+use std::{convert::Infallible, error::Error, iter};
 
 use super::Term;
 
+/// What the job of a leader, a partition or a schedule may return: `()` or a `Result`.
+///
+/// An `Err` is a failure of the job, which a [failure policy](crate::Service::with_failure_policy)
+/// reports together with its sources, and retries. Without a policy, the call fails with
+/// [`Error::JobFailed`](crate::Error::JobFailed). After notice or the loss of the term, an `Err` is
+/// only logged, and the job counts as interrupted.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service, hourly: quorate::service::Schedule)
+/// # -> Result<(), quorate::Error> {
+/// type AnyError = Box<dyn std::error::Error + Send + Sync>;
+///
+/// async fn import_prices(term: quorate::Term) -> Result<(), AnyError> {
+///     let prices = std::fs::read_to_string("prices.csv")?;
+///     term.put("/prices", prices).await?;
+///     Ok(())
+/// }
+/// service.schedule("/import", hourly, |_due, term| import_prices(term)).await
+/// # }
+/// ```
+///
+/// A closure that uses `?` must name its type of error, as in `Ok::<_, quorate::Error>(())`.
+#[diagnostic::on_unimplemented(
+    message = "a job cannot return `{Self}`",
+    note = "return `()`, or a `Result` whose error converts to `Box<dyn Error + Send + Sync>`"
+)]
+pub trait JobOutput {
+    /// The value with which a successful job ends its call.
+    type Value;
+
+    /// Separates a success from a failure.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error with which the job has failed.
+    fn into_result(self) -> Result<Self::Value, Box<dyn Error + Send + Sync>>;
+}
+
+impl JobOutput for () {
+    type Value = ();
+
+    fn into_result(self) -> Result<(), Box<dyn Error + Send + Sync>> {
+        Ok(())
+    }
+}
+
+impl<T, E: Into<Box<dyn Error + Send + Sync>>> JobOutput for Result<T, E> {
+    type Value = T;
+
+    fn into_result(self) -> Result<T, Box<dyn Error + Send + Sync>> {
+        self.map_err(Into::into)
+    }
+}
+
+impl JobOutput for Infallible {
+    type Value = Self;
+
+    fn into_result(self) -> Result<Self, Box<dyn Error + Send + Sync>> {
+        Ok(self)
+    }
+}
+
+/// A job that loops for ever has the type `!`, which stable Rust cannot name directly.
+impl JobOutput for <fn() -> ! as Function>::Output {
+    type Value = ();
+
+    fn into_result(self) -> Result<(), Box<dyn Error + Send + Sync>> {
+        self
+    }
+}
+
+/// Names the return type of a function pointer.
+pub trait Function {
+    /// The return type.
+    type Output;
+}
+
+impl<T> Function for fn() -> T {
+    type Output = T;
+}
+
 impl Term {
-    /// Runs `work`, and passes its error to [`fail`](Self::fail). This lets a job of any kind use
-    /// the `?` operator.
-    ///
-    /// Without this adapter, an `Err` is an output like any other: `lead` and a lock return it, a
-    /// partition under a failure policy discards it, and a schedule does not accept a job that
-    /// returns a `Result`. With this adapter, a
-    /// [failure policy](crate::Service::with_failure_policy) reports the error together with its
-    /// sources, and restarts the job. If there is no policy, or the job is that of a lock, the call
-    /// that runs the job fails with [`Error::JobFailed`](crate::Error::JobFailed). If the job has
-    /// already seen its notice or lost its term, the error is logged and has no such effect.
-    ///
-    /// ```no_run
-    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// # async fn send_invoices() -> std::io::Result<String> { Ok(String::new()) }
-    /// use std::time::Duration;
-    /// use quorate::service::Schedule;
-    /// let hourly = Schedule::every(Duration::from_secs(3600));
-    /// service
-    ///     .schedule("/invoices", hourly, |_due, term| {
-    ///         term.fail_on_error(async |term| {
-    ///             let last = send_invoices().await?;
-    ///             term.put("/last-invoice", last).await?;
-    ///             Ok(())
-    ///         })
-    ///     })
-    ///     .await
-    /// # }
-    /// ```
-    ///
-    /// Without the adapter, that job does not compile:
-    ///
-    /// ```compile_fail,E0271
-    /// # fn example(service: quorate::Service, hourly: quorate::service::Schedule) {
-    /// # async fn send_invoices() -> std::io::Result<String> { Ok(String::new()) }
-    /// let call = service.schedule("/invoices", hourly, |_due, _term| send_invoices());
-    /// # }
-    /// ```
-    #[doc(alias = "try_lead", alias = "try_schedule", alias = "fallible")]
-    pub async fn fail_on_error<J>(self, work: impl FnOnce(Self) -> J)
-    where
-        J: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
-    {
-        if let Err(error) = work(self.clone()).await {
-            self.fail(describe(&*error));
-        }
+    /// Returns the value of a job's `output`, or ends the term with its error.
+    pub(in crate::service) fn accept<O: JobOutput>(&self, output: O) -> Option<O::Value> {
+        output.into_result().map_err(|error| self.fail_unless_stopping(&*error)).ok()
     }
 
-    /// Like [`fail_on_error`](Self::fail_on_error), for a blocking job.
-    ///
-    /// ```no_run
-    /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// service.with_lock_blocking("/locks/import", |term| {
-    ///     term.fail_on_error_blocking(|term| {
-    ///         let prices = std::fs::read_to_string("prices.csv")?;
-    ///         term.put("/prices", prices).wait()?;
-    ///         Ok(())
-    ///     })
-    /// })
-    /// # }
-    /// ```
-    pub fn fail_on_error_blocking(
-        self,
-        work: impl FnOnce(Self) -> Result<(), Box<dyn Error + Send + Sync>>,
-    ) {
-        if let Err(error) = work(self.clone()) {
-            self.fail(describe(&*error));
-        }
+    fn fail_unless_stopping(&self, error: &(dyn Error + 'static)) {
+        // Notice makes the job's calls fail, even if it has never looked. This look turns such an
+        // error into an interruption.
+        let _ = self.is_stopping();
+        self.fail(describe(error));
     }
 }
 

@@ -240,7 +240,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
     });
     harness.check("lead_with and follow_leader", async |service| {
         let job = |_| service.follow_leader("/leader");
-        service.lead_with("/leader", "me", job).await.unwrap().unwrap();
+        service.lead_with("/leader", "me", job).await.unwrap();
     });
     // The task that watches a job for an operator's drain outlives the job, with its watches, until
     // the session's report shows the job's end, which takes up to 5 s. Without this wait, the task

@@ -47,6 +47,7 @@ use std::{
 
 use super::*;
 use crate::{
+    client::state::snapshot::Snapshot,
     client::{
         LeaseState, LockGuard,
         state::{
@@ -344,7 +345,7 @@ fn the_states_of_a_lease_and_a_lock_end_with_them_and_with_the_member() {
 fn a_job_that_returns_resigns_first() {
     let mut testbed = Testbed::new();
     let (one, two) = (service(&testbed, 1), service(&testbed, 2));
-    let mut first = pin!(one.lead("/leader", |term| async move { term.token() }));
+    let mut first = pin!(one.lead("/leader", async |term| Ok::<_, Error>(term.token())));
     let (token, left) = testbed.until("it is done", |testbed| {
         let token = poll(&mut first)?;
         let view = testbed.hosts[0].as_ref()?.node().view();
@@ -352,7 +353,7 @@ fn a_job_that_returns_resigns_first() {
     });
     let token = token.expect("it returned");
     assert_eq!(left, 0, "nobody stands for election any more");
-    let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
+    let mut second = pin!(two.lead("/leader", async |term| Ok::<_, Error>(term.token())));
     let next = testbed.finish(&mut second).expect("it is free");
     assert!(next > token);
 }
@@ -550,12 +551,14 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     testbed.wait(client.set(&path, "new", None)).expect("set");
     let view = testbed.wait(client.view()).expect("there");
     let feed = Arc::new(Feed::after(view.zxid()));
-    cell.join(&feed, Some(cell.snapshot_of(view)));
+    let (snapshot, _) = Snapshot::of(crate::namespace::Contents::new(view, &cell.filter()));
+    cell.join(&feed, Some(snapshot));
     while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
         cell.record(&feed, changes.expect("it goes on"), &mut Vec::new());
     }
     let (update, _) = cell.take();
-    assert_eq!(cell.read(update.snapshot.expect("loaded"), |content| content.data)[&path], "new");
+    let mut znodes = update.snapshot.expect("loaded").into_znodes();
+    assert_eq!(znodes.next().expect("it exists").1.data, "new");
     assert!(update.changes.is_empty());
 }
 

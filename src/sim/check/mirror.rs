@@ -1,33 +1,43 @@
 //! Checks the batches of a [`Mirror`] against the states of the tree.
 
-use std::{collections::BTreeMap, time::Duration};
-
-use crate::{
-    id::Zxid,
-    namespace::{Contents, DifferenceKind, Past},
-    op::{Content, Filter, Identities, Stat},
-    path::Path,
-    service::Mirror,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
-type Znodes = BTreeMap<Path, Content>;
+use crate::{
+    client::Error,
+    id::Zxid,
+    namespace::{Contents, DifferenceKind, Past},
+    op::{Filter, Identities, OpError},
+    path::Path,
+    service::{Mirror, MirroredZnode},
+};
 
-/// The readable znodes of one subtree at each zxid that a member has applied.
+type Znodes = BTreeMap<Path, MirroredZnode>;
+
+/// The znodes of one subtree at each zxid that a member has applied.
 pub(in crate::sim) struct SubtreeStates {
     filter: Filter,
+    /// Those that anyone may read.
     by_zxid: BTreeMap<Zxid, Znodes>,
+    /// The paths of all.
+    existing: BTreeMap<Zxid, BTreeSet<Path>>,
 }
 
 /// A mirror, and the result of applying its batches to an empty map.
 pub(in crate::sim) struct CheckedMirror {
     pub(in crate::sim) mirror: Mirror,
     applied: Znodes,
+    /// The znodes that an error has named, and no batch since.
+    hidden: BTreeSet<Path>,
     pub(in crate::sim) batches: usize,
 }
 
 impl SubtreeStates {
     pub(in crate::sim) fn new(root: &str) -> Self {
-        Self { filter: Filter::Subtree(root.parse().unwrap()), by_zxid: BTreeMap::new() }
+        let filter = Filter::Subtree(root.parse().unwrap());
+        Self { filter, by_zxid: BTreeMap::new(), existing: BTreeMap::new() }
     }
 
     /// Records the states in a member's history. Call this before it has forgotten any.
@@ -38,11 +48,11 @@ impl SubtreeStates {
             if self.by_zxid.contains_key(&zxid) {
                 return;
             }
-            let view = past.at(zxid).unwrap().seen_by(Identities::none());
-            let znodes = Contents::new(view, &self.filter).map(|(path, Content { data, stat })| {
-                let stat = Stat { children: 0, cversion: 0, pzxid: stat.czxid, ..stat };
-                (path, Content { data, stat })
-            });
+            let seen_by = |who| Contents::new(past.at(zxid).unwrap().seen_by(who), &self.filter);
+            let paths = seen_by(Identities::superuser()).map(|(path, _)| path);
+            self.existing.insert(zxid, paths.collect());
+            let znodes = seen_by(Identities::none());
+            let znodes = znodes.map(|(path, content)| (path, MirroredZnode::of(content)));
             self.by_zxid.insert(zxid, znodes.collect());
         }
     }
@@ -54,41 +64,61 @@ impl SubtreeStates {
 
 impl CheckedMirror {
     pub(in crate::sim) fn new(mirror: Mirror) -> Self {
-        Self { mirror, applied: Znodes::new(), batches: 0 }
+        Self { mirror, applied: Znodes::new(), hidden: BTreeSet::new(), batches: 0 }
     }
 
-    /// Takes and checks the next batch, if there is one.
+    /// Takes and checks the next batch or error, if there is one. Returns whether it was a batch.
     #[track_caller]
-    pub(in crate::sim) fn poll(&mut self, states: &SubtreeStates) {
-        if let Some(batch) = self.mirror.next_timeout(Duration::ZERO) {
-            let batch = batch.unwrap();
-            assert!(self.batches == 0 || !batch.is_empty(), "a later batch is empty");
-            assert!(batch.is_sorted_by(|one, next| one.path < next.path), "{batch:?}");
-            self.batches += 1;
-            for change in batch {
-                let before = match change.after.clone() {
-                    Some(after) => self.applied.insert(change.path.clone(), after),
-                    None => self.applied.remove(&change.path),
-                };
-                assert!(before == change.before && before != change.after, "{change:?}");
-                let stats =
-                    [&before, &change.after].map(|side| side.as_ref().map(|znode| znode.stat));
-                let kind = match stats {
-                    [None, _] => DifferenceKind::Created,
-                    [_, None] => DifferenceKind::Deleted,
-                    [Some(old), Some(new)] if old.czxid != new.czxid => DifferenceKind::Recreated,
-                    [Some(old), Some(new)] => DifferenceKind::Changed {
-                        data: old.mzxid != new.mzxid,
-                        acl: old.aversion != new.aversion,
-                    },
-                };
-                assert_eq!(change.kind, kind, "{change:?}");
+    pub(in crate::sim) fn poll(&mut self, states: &SubtreeStates) -> bool {
+        let batch = match self.mirror.next_timeout(Duration::ZERO) {
+            Some(Ok(batch)) => batch,
+            Some(Err(Error::Hidden { paths })) => {
+                assert!(paths.iter().all(|path| self.applied.contains_key(path)), "{paths:?}");
+                self.hidden.extend(paths);
+                return false;
             }
+            Some(Err(error)) => {
+                assert!(matches!(error.op(), Some(OpError::NoAuth { .. })), "{error}");
+                return false;
+            }
+            None => return false,
+        };
+        assert!(self.batches == 0 || !batch.is_empty(), "a later batch is empty");
+        assert!(batch.is_sorted_by(|one, next| one.path < next.path), "{batch:?}");
+        self.batches += 1;
+        let zxid = self.mirror.zxid();
+        for change in batch {
+            self.hidden.remove(&change.path);
+            let before = match change.after.clone() {
+                Some(after) => self.applied.insert(change.path.clone(), after),
+                None => self.applied.remove(&change.path),
+            };
+            assert!(before == change.before && before != change.after, "{change:?}");
+            let stats = [&before, &change.after].map(|side| side.as_ref().map(|znode| znode.stat));
+            let kind = match stats {
+                [None, _] => DifferenceKind::Created,
+                [_, None] => DifferenceKind::Deleted,
+                [Some(old), Some(new)] if old.czxid != new.czxid => DifferenceKind::Recreated,
+                [Some(old), Some(new)] => DifferenceKind::Changed {
+                    data: old.mzxid != new.mzxid,
+                    acl: old.aversion != new.aversion,
+                },
+            };
+            assert_eq!(change.kind, kind, "{change:?}");
+            // The deletion of a hidden znode is found by a read, which may be later than the batch.
+            let mut since = states.existing.range(zxid..);
+            let was_absent = since.any(|(_, paths)| !paths.contains(&change.path));
+            assert!(change.after.is_some() || was_absent, "{} exists", change.path);
         }
-        assert_eq!(self.applied, *self.mirror.znodes());
-        if self.batches > 0 {
-            let zxid = self.mirror.zxid();
-            assert_eq!(self.applied, states.by_zxid[&zxid], "the copy at {zxid}");
-        }
+        assert!(self.applied == *self.mirror.znodes());
+        assert!(self.readable() == states.by_zxid[&zxid], "the copy at {zxid}");
+        true
+    }
+
+    /// Returns the copy without the znodes that an error has called hidden.
+    pub(in crate::sim) fn readable(&self) -> Znodes {
+        let mut readable = self.applied.clone();
+        readable.retain(|path, _| !self.hidden.contains(path));
+        readable
     }
 }

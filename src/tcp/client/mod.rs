@@ -147,8 +147,7 @@ impl Connect {
         self
     }
 
-    /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
-    /// enabled.
+    /// Sets the logger. By default, records go to `tracing` or `log`.
     #[must_use]
     pub fn logger(mut self, logger: Logger) -> Self {
         self.options.logger = logger;

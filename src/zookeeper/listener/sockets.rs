@@ -5,20 +5,18 @@ use std::{
     net::{Ipv6Addr, SocketAddr},
 };
 
-use mio::net::TcpListener;
-
-use crate::platform::net;
+use crate::{net::ListeningSocket, platform::net};
 
 /// A listening socket, for either plaintext or TLS.
 #[derive(Debug)]
 pub(super) struct Port {
-    pub(super) socket: TcpListener,
+    pub(super) socket: ListeningSocket,
     pub(super) is_secure: bool,
 }
 
 /// Binds each of the addresses that this machine has. Fails if it has none.
-pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
-    let mut sockets: Vec<TcpListener> = Vec::new();
+pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<ListeningSocket>> {
+    let mut sockets: Vec<ListeningSocket> = Vec::new();
     for (index, address) in addresses.iter().enumerate() {
         // A host name may resolve to the same address twice.
         if addresses[..index].contains(address) {
@@ -35,7 +33,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         if sockets.iter().any(|socket| covers(socket, address)) {
             continue;
         }
-        match net::bind(address) {
+        match ListeningSocket::bind(address) {
             Ok(socket) => {
                 // After an outage, all clients reconnect at once. A client that finds the accept
                 // queue full repeats its SYN only after 1 s.
@@ -50,7 +48,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 }
 
 /// Returns whether `socket` is a dual-stack wildcard socket that already accepts on `address`.
-fn covers(socket: &TcpListener, address: SocketAddr) -> bool {
+fn covers(socket: &ListeningSocket, address: SocketAddr) -> bool {
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     socket.local_addr().is_ok_and(|local| local == wildcard) && net::is_dual_stack(socket)
 }

@@ -50,13 +50,6 @@ fn a_client_has_so_many_watches_and_no_more() {
         assert_eq!(world.ask(id, &same), 0, "{same:?}");
     }
     assert_eq!(world.ask(other, &get("/", true)), 0, "others have watches of their own");
-    // Only the part that needs a new watch fails.
-    world.send(id, &Request::MultiRead(vec![get("/a", true), get("/", true)]));
-    world.run(4);
-    let (_, packet) = world.clients[id].answer();
-    let (_, response) = Response::decode(Some(OpCode::MultiRead), &packet.0).expect("valid");
-    let Response::Multi(parts) = response else { panic!("{response:?}") };
-    assert!(matches!(parts[..], [PartResponse::Done(..), PartResponse::Failed(FULL)]));
     // The watch of `get` and the persistent one share one event, and only the former is used up.
     assert_eq!(world.ask(other, &set("/a", -1)), 0);
     assert_eq!(world.events(id), [(3, "/a".to_string())]);
@@ -101,15 +94,9 @@ fn as_many_as_a_client_may_have_are_armed_anew_after_a_reconnect() {
 }
 
 #[test]
-fn each_part_of_a_multi_read_sets_a_watch_only_if_it_asks_for_one() {
-    for (on_data, on_children) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut world = World::new();
-        let ((id, _), (other, _)) = (world.connect(), world.connect());
-        let list = Request::GetChildren(WatchedRequest { path: "/", watch: on_children });
-        assert_eq!(world.ask(id, &Request::MultiRead(vec![get("/", on_data), list])), 0);
-        assert_eq!(world.ask(other, &set("/", -1)), 0);
-        assert_eq!(world.events(id).len(), usize::from(on_data));
-        assert_eq!(world.ask(other, &create("/a", 0)), 0);
-        assert_eq!(world.events(id).len(), usize::from(on_children));
-    }
+fn a_multi_read_sets_no_watch() {
+    let mut world = World::new();
+    let (id, _) = world.connect();
+    assert_eq!(world.ask(id, &Request::MultiRead(vec![get("/", true), children("/")])), 0);
+    assert_eq!(world.watches.len(), 0);
 }

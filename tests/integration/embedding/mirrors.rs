@@ -9,7 +9,7 @@ use quorate::{
 };
 
 #[test]
-fn a_znode_leaves_the_copy_while_it_is_unreadable() {
+fn a_znode_stays_in_the_copy_with_an_error_while_it_is_unreadable() {
     let mut world = World::ready();
     let [leader, follower, _] = world.roles();
     let admin = world.client(leader).with_identities(Identities::superuser());
@@ -26,7 +26,11 @@ fn a_znode_leaves_the_copy_while_it_is_unreadable() {
             world.finish(admin.txn(change.into())).unwrap();
             let waited = world.until(|_| {
                 mirror.next_timeout(Duration::ZERO);
-                mirror.znodes().contains_key(&secret) == is_readable
+                assert!(mirror.znodes().contains_key(&secret));
+                match mirror.error() {
+                    None => is_readable,
+                    Some(error) => !is_readable && matches!(error, quorate::Error::Hidden { .. }),
+                }
             });
             assert!(waited < Duration::from_secs(10), "{waited:?}");
         }

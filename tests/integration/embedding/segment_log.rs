@@ -73,9 +73,7 @@ async fn write_segment(service: Service, term: Term, topic: usize, files: Shared
 }
 
 async fn write_topic(service: Service, server: u64, topic: usize, files: Shared) {
-    let job = |term: Term| {
-        term.fail_on_error(|term| write_segment(service.clone(), term, topic, Arc::clone(&files)))
-    };
+    let job = |term| write_segment(service.clone(), term, topic, Arc::clone(&files));
     while service.lead(format!("/topics/{topic}/writer"), job).await.is_ok() {
         files.lock().unwrap().writers.insert(server);
     }

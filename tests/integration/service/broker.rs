@@ -109,7 +109,7 @@ impl Broker {
         runtime.spawn(serve_topics(service.clone(), index.to_string(), Arc::clone(&served)));
         runtime.spawn(async move {
             let _registration = service.register("/brokers", index.to_string()).await?;
-            let job = |term: Term| term.fail_on_error(|term| manage(service.clone(), term));
+            let job = |term| manage(service.clone(), term);
             service.lead("/manager", job).await
         });
         Self { _runtime: runtime, member, served }

@@ -60,7 +60,7 @@ fn a_job_that_was_told_to_stop_is_interrupted_even_if_its_lease_returns() {
             if runs.replace(runs.get() + 1) == 0 {
                 block_through_outage(sim, &term, || assert!(!term.is_held()));
             }
-            runs.get()
+            Ok::<_, quorate::Error>(runs.get())
         };
         assert_eq!(wait_unborrowed(sim, service.lead("/leader", job)), Ok(2));
 

@@ -137,7 +137,7 @@ fn a_leader_that_overruns_its_lease_in_its_last_poll_runs_again() {
             if runs.replace(runs.get() + 1) == 0 {
                 overrun(sim, &term);
             }
-            runs.get()
+            Ok::<_, quorate::Error>(runs.get())
         });
         // The output is that of the second run.
         assert_eq!(wait_unborrowed(sim, job), Ok(2));

@@ -10,9 +10,11 @@ use std::{
 
 use fixtures::cluster::{Founders, patient};
 use quorate::{
-    Error, Member,
+    Error, Member, Path, Service,
+    error::SubmitError,
     member::{Anchor, Builder, RescueError},
     tcp::ClusterSecret,
+    tree::{Acl, DigestId, Grant, Identities, Identity, Principal, Rights},
 };
 use tempfile::TempDir;
 use testkit::wait;
@@ -69,6 +71,34 @@ fn instances_find_each_other_through_an_anchor() {
     await_ready(&second);
     assert_eq!(second.get("/value").wait(), Ok(value("shared")));
     assert_eq!(second.waiting(), None);
+}
+
+#[test]
+fn an_anchor_admits_values_only_in_its_subtrees() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = Member::builder("anchored").data(data.path()).listen("127.0.0.1:0");
+    let run = |calls| thread::spawn(|| block_on(calls));
+    let builder = builder.anchor(MemoryAnchor::default(), run, &["/cache"]);
+    let member = builder.found_at_once(true).configure(patient).start().unwrap();
+    assert_eq!(member.put("/cache/a", "1").wait(), Ok(()));
+    let refusal = SubmitError::NotRebuildable { path: "/orders".into() };
+    assert_eq!(member.put("/orders", "1").wait(), Err(Error::Submit(refusal)));
+}
+
+#[test]
+fn the_calls_and_jobs_of_a_member_have_the_identities_of_its_builder() {
+    let data = tempfile::tempdir().unwrap();
+    let user = DigestId::of_password("orders", "password").unwrap();
+    let identities = Identities::new([Identity::Digest(user.clone())]).unwrap();
+    let builder = Member::standalone().data(data.path()).configure(patient);
+    let member = builder.identities(identities).start().unwrap();
+    let acl = Acl::new([Grant { principal: Principal::Digest(user), rights: Rights::ALL }]);
+    member.client().set_acl(&Path::root(), acl.unwrap(), None).wait().unwrap();
+
+    member.with_lock_blocking("/lock", |term| term.put("/a", "1").wait()).unwrap().unwrap();
+    assert_eq!(member.get("/a").wait(), Ok(value("1")));
+    let anonymous = Service::new(member.client().with_identities(Identities::none()));
+    assert!(anonymous.get("/a").wait().is_err());
 }
 
 #[test]
@@ -200,11 +230,11 @@ fn fast_takeover_sets_the_ttl_of_the_jobs_of_a_member() {
 #[test]
 fn blocking_jobs_return_their_output_or_their_failure() {
     let (_cluster, member) = Members::single();
-    let leader = |_| member.follow_leader("/leader").wait().unwrap().latest();
+    let leader = |_| member.follow_leader("/leader").wait().map(|leader| leader.latest());
     assert_eq!(member.lead_with_blocking("/leader", "here", leader), Ok(value("here")));
     let lock = member.lock("/lock");
     assert_eq!(lock.run_blocking(|term| term.is_held()), Ok(true));
-    let failed = lock.run_blocking(|term| term.fail_on_error_blocking(|_| Err("full".into())));
+    let failed = lock.run_blocking(|term| term.fail("full"));
     assert!(matches!(failed, Err(Error::JobFailed { message, .. }) if message == "full"));
 }
 

@@ -290,7 +290,7 @@ impl OwnLoop {
     fn time_out_a_run(&mut self, policy: FailurePolicy, is_reported: impl Fn() -> bool) {
         let service = self.service.with_failure_policy(policy.run_timeout(SECOND / 10));
         let times = Schedule::every(Duration::from_secs(1));
-        let mut call = pin!(service.schedule("/report", times, |_, _| pending()));
+        let mut call = pin!(service.schedule("/report", times, |_, _| pending::<()>()));
         self.turn_until(|| {
             assert!(call.as_mut().now_or_never().is_none());
             is_reported().then_some(())

@@ -259,7 +259,8 @@ fn a_shutdown_hands_over_leaderships_and_registrations_before_the_ttl() {
         assert!(!term.is_held());
         assert!(join(leader).is_err());
         assert!(join(waiter).is_err());
-        let next = scenario.staying.lead("/leader", |term| ready(term.token()));
+        let next =
+            scenario.staying.lead("/leader", |term| ready(Ok::<_, quorate::Error>(term.token())));
         assert!(join(thread::spawn(|| next.wait())).unwrap() > term.token());
         wait_until(|| children(&scenario.staying, "/workers").is_empty());
         blocker.finish().unwrap();

@@ -253,7 +253,9 @@ fn a_write_in_flight_when_the_lease_runs_out_reports_the_lost_term() {
 fn a_write_after_the_job_has_ended_reports_the_lost_term() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
-        let term = sim.wait(service.lead("/jobs/leader", ready)).unwrap();
+        let term = sim
+            .wait(service.lead("/jobs/leader", |term| ready(Ok::<_, quorate::Error>(term))))
+            .unwrap();
         let error = sim.wait(term.put("/a", "1")).unwrap_err();
         assert_term_lost(&error, "/jobs/leader");
         assert!(!error.outcome_unknown());

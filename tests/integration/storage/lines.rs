@@ -106,7 +106,7 @@ fn check_inherited_pause(instance: &Instance) {
     };
     let check = async {
         select! {
-            ended = member.schedule(SCHEDULE, schedule, |_, _| pending()) => {
+            ended = member.schedule(SCHEDULE, schedule, |_, _| pending::<()>()) => {
                 panic!("the schedule ended: {ended:?}")
             }
             paused = tokio::time::timeout(wait::DEADLINE, is_paused) => paused,

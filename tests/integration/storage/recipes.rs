@@ -19,7 +19,12 @@ use tokio::{select, sync::mpsc, try_join};
 /// the calls wait until those have expired.
 pub(crate) async fn check_persistent_state(service: &Service) -> Result<(), Error> {
     assert_eq!(service.counter("/recipes/counter").add(1).await?, 42);
-    assert_eq!(service.ids("/recipes/ids", 100).next().await?, 101);
+    let id = service.ids("/recipes/ids", 100).next().await?;
+    if service.client().status().await?.predecessors.is_empty() {
+        assert_eq!(id, 101);
+    } else {
+        assert!(id > 1 << 40, "the ids have not jumped in a restore: {id}");
+    }
 
     // The writer has stored the fencing token with which it held the lock.
     let old_token = service.get("/recipes/token").await?.expect("the stored token");
@@ -60,7 +65,7 @@ pub(crate) async fn check_takeover(service: &Service) -> Result<(), Error> {
     let leader = service.lead_with("/recipes/leader", "new", |_| async {
         service.follow_leader("/recipes/leader").await.map(|leader| leader.latest())
     });
-    assert_eq!(leader.await??, Some("new".into()));
+    assert_eq!(leader.await?, Some("new".into()));
     service.write_lock("/recipes/shared").run(|_| async {}).await?;
 
     // `last` has the last due time, in big-endian milliseconds. With the writer's interval, the

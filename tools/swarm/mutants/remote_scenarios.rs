@@ -18,7 +18,7 @@ use std::{
 };
 
 use quorate::{
-    Bytes, Client, ClusterId, Config, Consistency, Host, NodeId, Path,
+    Bytes, Client, ClusterId, Config, Consistency, Host, NodeId, Path, Service,
     client::{Clock, Completion},
     driver::ClientHost,
     sim::Rng,
@@ -59,6 +59,46 @@ pub(super) fn read_after_missed_event(seed: u64) -> Result<(), String> {
         Some(other) => Err(format!("the watch of {path} has {other:?} instead of its event")),
         None => Err(format!("after a failover, a read shows {path} before its watch event")),
     }
+}
+
+/// Checks that a follower loads although the history is replaced meanwhile, and that it says so
+/// while a reload keeps it behind its own writes ("Loading a follower").
+pub(super) fn load_beside_writes(seed: u64) -> Result<(), String> {
+    let mut world = World::start(seed)?;
+    let [leader, member, _] = world.roles()?;
+    let writer = Service::new(world.member_client(leader));
+    for number in 0..40 {
+        world.finish("write", writer.put(format!("/tree/{number}"), vec![1; 250_000]))?;
+    }
+    // Each step replaces a quarter of the history.
+    let write_and_step = |world: &mut World| {
+        drop(writer.put("/tree/counter", ""));
+        drop(writer.put("/elsewhere", vec![2; 1_000_000]));
+        world.run_for(4 * LATENCY_MAX);
+    };
+
+    world.reachable = Some(member);
+    let service = Service::new(world.client.client());
+    let mut loading = service.follow_tree("/tree");
+    for _ in 0..100 {
+        if !loading.is_done() {
+            write_and_step(&mut world);
+        }
+    }
+    let followed = loading.try_take().ok_or("a follower is not loaded beside other writes")?;
+    let followed = followed.map_err(|error| format!("a load has failed: {error}"))?;
+    world.finish("open a session", service.put("/tree/own", "old"))?;
+
+    world.reachable = None;
+    for _ in 0..20 {
+        write_and_step(&mut world);
+    }
+    world.reachable = Some(leader);
+    world.finish("write after the failover", service.put("/tree/own", "new"))?;
+    if followed.error().is_none() && followed.latest()["/tree/own"] != "new" {
+        return Err("a follower without an error lacks an acknowledged write".into());
+    }
+    Ok(())
 }
 
 /// Checks that a client keeps its session if an earlier attempt to open it, through another member,

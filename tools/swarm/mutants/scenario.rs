@@ -8,7 +8,7 @@ use quorate::{
         Cluster, FaultKind, Faults, Plan, Violation, run_anchor_swarm, run_anchored,
         run_deployment, run_instances, run_numbered, run_outages, run_recovery, run_stops,
         run_tie_breaks,
-        swarm::{MachineKind, Swarm, run_offender, run_schedules},
+        swarm::{MachineKind, Swarm, run_idle, run_offender, run_schedules},
     },
 };
 
@@ -26,6 +26,8 @@ pub(super) enum Scenario {
     EveryMachine,
     /// A slow leader without clients. In the swarm, their writes take the place of heartbeats.
     IdleLeader,
+    /// The swarm's faults in a cluster without writes.
+    Idle,
     Instances,
     Numbered,
     Deployments,
@@ -51,6 +53,7 @@ pub(super) enum Directed {
     MissedEvent,
     DelayedOpen,
     RepeatedMessages,
+    LongLoad,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -90,6 +93,10 @@ impl Scenario {
             Mutant::TransferNotResumed => return Self::Directed(Directed::InterruptedTransfer),
             Mutant::PutKeepsContainer => return Self::Directed(Directed::WrittenContainer),
             Mutant::AnsweredBeforeWatch => return Self::Directed(Directed::MissedEvent),
+            Mutant::CutTailWaits => return Self::Idle,
+            Mutant::LoadOutlastsHistory | Mutant::BehindUnreported => {
+                return Self::Directed(Directed::LongLoad);
+            }
             Mutant::SecretKept => return Self::Directed(Directed::DelayedOpen),
             Mutant::ReusesTokens => return Self::Directed(Directed::RepeatedMessages),
             // These have scripts too, but show that the combined runs reach such faults.
@@ -145,6 +152,10 @@ impl Scenario {
                 let violation = slow_down_idle_leader(seed).err()?;
                 Some(failed(&violation.check, violation.why.into()))
             }
+            Self::Idle => {
+                let violation = run_idle(seed, MachineKind::Host).err()?;
+                Some(failed(&violation.check, violation.why.into()))
+            }
             Self::Offender => {
                 let violation = run_offender(seed).err()?;
                 Some(failed(&violation.check, violation.why.into()))
@@ -183,6 +194,7 @@ impl Directed {
             }
             Self::WrittenContainer => member_scenarios::put_into_container(seed).map_err(describe),
             Self::MissedEvent => remote_scenarios::read_after_missed_event(seed),
+            Self::LongLoad => remote_scenarios::load_beside_writes(seed),
             Self::DelayedOpen => remote_scenarios::delay_first_open(seed),
             Self::RepeatedMessages => remote_scenarios::repeat_messages_after_restart(seed),
         }

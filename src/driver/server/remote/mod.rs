@@ -16,6 +16,7 @@ mod state;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    iter::Peekable,
     mem,
     sync::Arc,
     time::Duration,
@@ -102,15 +103,23 @@ struct RemoteClient {
     /// The node's id of each tracked claim, by the client's number for it. Claims and watches share
     /// their ids and their routes.
     claims: BTreeMap<u64, WatchId>,
-    /// The watches whose initial content is still being sent, with the credit that they get
-    /// afterwards.
-    contents: HashMap<u64, (Contents, u32), FixedState>,
+    /// The watches whose initial content is still being sent.
+    contents: HashMap<u64, UnsentContent, FixedState>,
     /// The responses to admin requests that are still being sent.
     chunks: HashMap<u64, Chunks, FixedState>,
     /// The zxids of the latest snapshots in which the client has begun a scan of several pages. A
     /// snapshot here is a view of the tree that the node keeps for the later pages. The client may
     /// release only these snapshots.
     scanned: BTreeSet<Zxid>,
+}
+
+/// The rest of a watch's initial content.
+#[derive(Debug)]
+struct UnsentContent {
+    zxid: Zxid,
+    znodes: Peekable<Contents>,
+    /// The credit that the watch gets after the last chunk.
+    credit: u32,
 }
 
 /// A session that a client has attached.
@@ -513,7 +522,7 @@ impl RemoteServer {
         let credit = watch.credit;
         let filter = watch.filter.clone();
         let registered = client.caller(&watch.caller).and_then(|caller| {
-            // The initial content is sent first, in chunks. Zero credit holds the events back.
+            // The events wait for the last chunk of the content, unless the client grants credit.
             let credit = if content { 0 } else { credit };
             // This registers the watch, and also returns the tree as of that moment.
             node.arm(Watch { caller, credit, ..watch }, content)
@@ -534,7 +543,8 @@ impl RemoteServer {
         let zxid = view.zxid();
         let lineage = view.lineage();
         if content {
-            client.contents.insert(number, (Contents::new(view, &filter), credit));
+            let znodes = Contents::new(view, &filter).peekable();
+            client.contents.insert(number, UnsentContent { zxid, znodes, credit });
         }
         self.send(id, number, ServerPayload::Armed { zxid, lineage });
         if takes_reports {
@@ -546,25 +556,20 @@ impl RemoteServer {
         }
     }
 
-    /// Sends the next chunk of a watch's initial content. Events start after the last chunk.
+    /// Sends the next chunk of a watch's initial content.
     fn send_contents(&mut self, id: ConnectionId, number: u64, node: &mut Node) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
-        let zxid = contents.zxid();
-        let credit = *credit;
+        let Some(unsent) = client.contents.get_mut(&number) else { return };
+        let UnsentContent { zxid, credit, .. } = *unsent;
 
         let mut nodes = Vec::new();
         let mut bytes = 0;
-        let last = loop {
-            if nodes.len() >= CONTENT_NODES || bytes >= CONTENT_BYTES {
-                break false;
-            }
-            let Some((path, content)) = contents.next() else {
-                break true;
-            };
+        while nodes.len() < CONTENT_NODES && bytes < CONTENT_BYTES {
+            let Some((path, content)) = unsent.znodes.next() else { break };
             bytes += path.as_str().len() + content.data.len();
             nodes.push(ZnodeEntry { path, content });
-        };
+        }
+        let last = unsent.znodes.peek().is_none();
         client.load.read_bytes += bytes as u64;
 
         if last {

@@ -7,6 +7,7 @@ use std::{mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
+    client::state::contact::LEADERLESS_MAX,
     collections::{self, CollectOrdered},
     dispatch::ids::ConnectionId,
     node::Node,
@@ -211,8 +212,6 @@ fn state(list: AddressList, refusal: Option<String>, node: &Node) -> ServerPaylo
     })
 }
 
-/// The time without a leader after which clients are notified.
-const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 /// The time for which a member that is stopping waits for its clients to move.
 const DISMISSAL_MAX: Duration = Duration::from_secs(2);
 /// That wait ends early if no request is in progress for this time, which exceeds a round trip.

@@ -186,6 +186,12 @@ impl Random {
             txn = txn.for_zookeeper();
         }
         txn = txn.with_parents(self.one_in(3));
+        let sets_lifetime = |op: &Op| matches!(op, Op::PutLeased { .. } | Op::PutWithTtl { .. });
+        if self.one_in(4) && !txn.ops().any(sets_lifetime) {
+            txn = txn.lasting();
+        } else if self.one_in(4) {
+            txn = txn.for_recipe();
+        }
         while self.one_in(6) {
             txn = txn.guard(self.guard(model, session));
         }

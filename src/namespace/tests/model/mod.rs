@@ -88,6 +88,10 @@ pub(in crate::namespace) struct Model {
     zookeeper: bool,
     /// Whether the creates of the current transaction also create their parents.
     creates_parents: bool,
+    /// Whether its puts and sets make their znodes persistent.
+    is_lasting: bool,
+    /// Whether its sets leave a transient container as it is.
+    has_sets_of_recipe: bool,
     /// The number of znodes that the current transaction may still delete recursively, create as
     /// parents, or count, as for a new quota.
     pub(in crate::namespace) nodes_left: u64,
@@ -177,6 +181,8 @@ impl Model {
             quiet: false,
             zookeeper: false,
             creates_parents: false,
+            is_lasting: false,
+            has_sets_of_recipe: false,
             nodes_left: 0,
             next_session: 1,
             history: Vec::new(),

@@ -172,6 +172,22 @@ impl Model {
         Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })
     }
 
+    /// Returns whether a value, an ACL or a quota makes the znode persistent.
+    pub(super) fn is_kept_by_writes(&self, path: &Path) -> bool {
+        self.release >= Release::V0_10 && self.nodes[path.as_str()].stat.is_transient
+    }
+
+    /// Writes the data of a transient container again, which makes it persistent.
+    pub(super) fn keep_container(&mut self, path: &Path, done: &mut Vec<Change>) {
+        if self.is_kept_by_writes(path) {
+            let node = &self.nodes[path.as_str()];
+            let (data, null) = (Bytes::from(node.data.clone()), node.stat.null);
+            self.overwrite(path, &data, &Identities::superuser(), done).unwrap();
+            self.nodes.get_mut(path.as_str()).unwrap().stat.null = null;
+            done.last_mut().unwrap().after = self.image(path.as_str());
+        }
+    }
+
     pub(super) fn delete_if_present(
         &mut self,
         path: &Path,

@@ -27,6 +27,8 @@ impl Model {
         self.creates_parents = txn.creates_parents()
             && self.release >= Release::V0_6
             && !(self.zookeeper && self.release > Release::V0_8);
+        self.is_lasting = txn.is_lasting() && self.release >= Release::V0_10;
+        self.has_sets_of_recipe = txn.has_sets_of_recipe();
         let mut failed = None;
         for (index, guard) in txn.guards().iter().enumerate() {
             if failed.is_none() && !self.asked(guard, who)? {
@@ -191,6 +193,11 @@ impl Model {
             Op::Set { path, data, version } => {
                 self.existing(path)?;
                 self.right(path.as_str(), who, Rights::WRITE)?;
+                if self.is_lasting && self.nodes[path.as_str()].stat.owner.is_some() {
+                    return Err(OpError::Ephemeral { path: path.clone() });
+                }
+                let persists =
+                    self.is_lasting || (!self.has_sets_of_recipe && self.is_kept_by_writes(path));
                 self.check_version(path, *version, who)?;
                 let before = self.nodes[path.as_str()].data.len();
                 let more = data.len().saturating_sub(before) as u64;
@@ -204,6 +211,9 @@ impl Model {
                 node.stat.version += 1;
                 node.stat.mzxid = Zxid::new(zxid);
                 node.stat.mtime_ms = wall_ms;
+                if persists {
+                    (node.stat.lifetime, node.stat.is_transient) = (Lifetime::Unlimited, false);
+                }
                 done.push(self.change(EventKind::DataChanged, path.as_str(), image));
                 Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })
             }
@@ -239,9 +249,17 @@ impl Model {
             Op::DeleteTree { path } => self.delete_tree(path, who, done),
             Op::SetAcl { path, acl, version } => {
                 self.existing(path)?;
-                self.set_acl(path, acl, *version, who, done)
+                self.set_acl(path, acl, *version, who, done)?;
+                self.keep_container(path, done);
+                Ok(Outcome::AclSet { stat: self.stat(path.as_str()).unwrap() })
             }
-            Op::SetQuota { path, quota } => self.set_quota(path, *quota, who, done),
+            Op::SetQuota { path, quota } => {
+                self.set_quota(path, *quota, who, done)?;
+                if quota.is_some() {
+                    self.keep_container(path, done);
+                }
+                Ok(Outcome::QuotaSet)
+            }
             Op::Grant { ttl } => {
                 self.quiet = true;
                 self.grant(actor.ok_or(OpError::LeaseWithoutSession)?, *ttl)

@@ -132,35 +132,85 @@ fn a_follower_whose_events_are_gone_is_loaded_again_before_any_response() {
     tell(&mut link, number, COMPACTED);
     assert!(link.reason_to_leave().is_some());
     assert!(requests_content(&connect(&mut link)));
-    assert_eq!(reported(&mut link), []);
+    assert_eq!(reported(&mut link), [LinkEvent::Behind(WatchId(number))]);
 }
 
 #[test]
 fn a_follower_ends_if_its_events_are_gone_again_before_it_has_caught_up() {
     let (mut link, number) = following();
     link.reload(WatchId(number));
-    let read = read(&mut link, Caller::world());
     for message in [armed(7), content(7, &[], true), COMPACTED] {
         tell(&mut link, number, message);
     }
     let last = reported(&mut link).pop();
     assert!(matches!(last, Some(LinkEvent::Output(Output::WatchEnded { .. }))), "{last:?}");
-    assert!(numbers(&mut link).contains(&read));
 }
 
 #[test]
-fn a_reload_waits_for_the_requests_in_flight_and_holds_back_new_ones() {
-    let (mut link, number) = following();
-    let earlier = write(&mut link, 1);
+fn a_reload_holds_back_no_request_and_is_behind_only_if_it_takes_several_chunks() {
+    for is_last in [true, false] {
+        let (mut link, number) = following();
+        write(&mut link, 1);
+        all_sent(&mut link);
+        link.reload(WatchId(number));
+        let later = write(&mut link, 1);
+        let sent = all_sent(&mut link);
+        assert!(requests_content(&sent) && numbers_of(&sent).contains(&later), "{sent:?}");
+        // The old watch goes on until the member has replaced it.
+        for message in [changes(6, 1), armed(7), content(7, &[], is_last)] {
+            tell(&mut link, number, message);
+        }
+        let events = reported(&mut link);
+        assert!(matches!(events[0], LinkEvent::Output(Output::Events { .. })), "{events:?}");
+        assert_eq!(events[1] == LinkEvent::Behind(WatchId(number)), !is_last, "{events:?}");
+    }
+}
+
+#[test]
+fn the_events_during_a_transfer_follow_its_content() {
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Children(path("/a")));
+    assert!(payloads(&mut link).contains(&ClientPayload::Credit(u32::MAX)));
+    for message in [armed(5), content(5, &[], false), changes(6, 1), progress(6), changes(7, 1)] {
+        tell(&mut link, number, message);
+    }
+    assert!(matches!(reported(&mut link)[..], [LinkEvent::Armed { .. }]));
     all_sent(&mut link);
-    link.reload(WatchId(number));
-    let later = write(&mut link, 1);
-    assert_eq!(run_for(&mut link, SECOND), []);
-    answer(&mut link, earlier);
-    let sent = run_for(&mut link, SECOND);
-    assert!(requests_content(&sent) && !numbers_of(&sent).contains(&later), "{sent:?}");
-    load(&mut link, number, 7);
-    assert!(numbers(&mut link).contains(&later));
+    tell(&mut link, number, content(5, &[], true));
+    let zxid_of = |event| match event {
+        LinkEvent::Content { zxid, .. } | LinkEvent::Output(Output::Events { zxid, .. }) => zxid,
+        other => panic!("{other:?}"),
+    };
+    assert!(reported(&mut link).into_iter().map(zxid_of).eq([5, 6, 7].map(Zxid::new)));
+    assert_eq!(payloads(&mut link), [ClientPayload::Progress]);
+    assert_eq!(watch_request(&connect(&mut link)).from, Some(Zxid::new(7)));
+}
+
+#[test]
+fn more_chunks_are_requested_until_they_take_longer() {
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Children(path("/a")));
+    all_sent(&mut link);
+    tell(&mut link, number, armed(5));
+    let mut requests_after = |time| {
+        run_for(&mut link, time);
+        tell(&mut link, number, content(5, &[], false));
+        payloads(&mut link).iter().filter(|what| **what == ClientPayload::More).count()
+    };
+    assert_eq!([Duration::ZERO; 4].map(&mut requests_after), [1, 2, 2, 2]);
+    assert_eq!([SECOND / 5; 5].map(&mut requests_after), [0, 0, 0, 1, 1]);
+}
+
+#[test]
+fn a_load_is_given_up_when_its_third_transfer_breaks() {
+    let mut link = connected_link();
+    let number = follow(&mut link, Filter::Children(path("/a")));
+    for transfer in 1..=3 {
+        tell(&mut link, number, armed(5));
+        tell(&mut link, number, content(5, &[], false));
+        assert_eq!(requests_content(&connect(&mut link)), transfer < 3);
+    }
+    assert_eq!(reported(&mut link).pop(), Some(LinkEvent::ChangesTooFast(WatchId(number))));
 }
 
 #[test]
@@ -182,18 +232,6 @@ fn a_reload_requests_the_content_once() {
         assert!(requests_content(&connect(&mut link)));
         assert_eq!(run_for(&mut link, SECOND), []);
     }
-}
-
-#[test]
-fn a_follower_that_ends_during_its_reload_does_not_repeat_the_requests_in_flight() {
-    let (mut link, number) = following();
-    write(&mut link, 1);
-    // A write and an attach are in flight, so the reload waits for them.
-    take_over(&mut link, SessionId::new(7).unwrap(), 1);
-    all_sent(&mut link);
-    link.reload(WatchId(number));
-    link.unwatch(WatchId(number));
-    assert_eq!(payloads(&mut link), [ClientPayload::Unwatch]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Runs the jobs of partitions without knowing their types, so that the recipe is compiled in this
 //! crate and not again for each call in the application.
 //!
-//! A job's output is wrapped in a closure, its [`JobOutput`]. The call ends when a job returns
+//! A job's output is wrapped in a closure, its [`ErasedValue`]. The call ends when a job returns
 //! although it was not asked to stop. The recipe *accepts* that one output, which moves the value
 //! into the caller's [`ResultSlot`].
 
@@ -17,28 +17,25 @@ use crate::{
 };
 
 /// Takes part in the group at `path`. If this returns `Ok`, it has accepted the output of one job.
-/// `returns_result` says whether the erased type of that output is a `Result`.
 pub(super) fn run<'a>(
     service: &Service,
     path: &str,
     partitioning: Partitioning,
-    returns_result: bool,
     job: BoxedJob<'a>,
 ) -> BoxFuture<'a, Result<(), Error>> {
     // The application's closure may own the `Member`, whose destructor waits for `GroupMember::run`
     // to end. If that future dropped the last clone of the closure, it would wait for itself. This
     // clone is therefore dropped only after that future has ended.
     let last_reference = job.clone();
-    let accept = move |output: JobOutput<'a>| {
+    let accept = move |output: ErasedValue<'a>| {
         drop(last_reference);
         output.accept();
     };
     let start = move |partition, guard: Arc<JobGuard>| {
-        // `Err` would mean that the job could not start, and `None` that it has panicked. An async
-        // job always starts, and its guard catches a panic, so neither occurs here.
-        job.start(partition, guard.term().clone()).map(|output| Ok(Some(output)))
+        // `Err` would mean that the job could not start, but an async one always does.
+        job.start(partition, guard.term().clone()).map(Ok)
     };
-    match GroupMember::new(service, path, partitioning, returns_result) {
+    match GroupMember::new(service, path, partitioning) {
         Ok(member) => Box::pin(member.run(start).map_ok(accept)),
         Err(error) => Box::pin(ready(Err(error))),
     }
@@ -49,10 +46,9 @@ pub(super) fn run_blocking<'a>(
     service: &Service,
     path: &str,
     partitioning: Partitioning,
-    returns_result: bool,
-    job: &(dyn Fn(u32, Term) -> JobOutput<'a> + Sync),
+    job: &(dyn Fn(u32, Term) -> Option<ErasedValue<'a>> + Sync),
 ) -> Result<(), Error> {
-    let member = GroupMember::new(service, path, partitioning, returns_result)?;
+    let member = GroupMember::new(service, path, partitioning)?;
     let client = service.client();
     thread::scope(|scope| {
         let start = move |partition, guard: Arc<JobGuard>| {
@@ -64,9 +60,9 @@ pub(super) fn run_blocking<'a>(
             let thread = thread::Builder::new().name(format!("partition-{partition}"));
             // The thread owns the guard, so the claim is released only once the job returns.
             let spawned = thread.spawn_scoped(scope, move || {
-                // After a panic, this is `None`, and the term has recorded the failure.
+                // After a panic or an error, the term has recorded the failure.
                 let result = guard.term().catch(|| job(partition, guard.term().clone()));
-                *slot.lock() = result;
+                *slot.lock() = result.flatten();
                 promise.fill(Ok(()));
             });
             let spawned =
@@ -76,7 +72,7 @@ pub(super) fn run_blocking<'a>(
                 returned.await.map(|()| output.lock().take())
             }
         };
-        client.block_on(member.run(start)).map(JobOutput::accept)
+        client.block_on_call(member.run(start)).map(ErasedValue::accept)
     })
 }
 
@@ -85,7 +81,8 @@ pub(super) fn run_blocking<'a>(
 #[derive(Clone)]
 pub(super) struct BoxedJob<'a>(Arc<Mutex<dyn Fn(u32, Term) -> JobFuture<'a> + Send + 'a>>);
 
-type JobFuture<'a> = BoxFuture<'a, JobOutput<'a>>;
+/// Its output is `None` if the job has failed.
+type JobFuture<'a> = BoxFuture<'a, Option<ErasedValue<'a>>>;
 
 impl<'a> BoxedJob<'a> {
     pub(super) fn new(job: impl Fn(u32, Term) -> JobFuture<'a> + Send + 'a) -> Self {
@@ -98,9 +95,9 @@ impl<'a> BoxedJob<'a> {
 }
 
 /// The value that a job has returned. Dropping this drops the value.
-pub(super) struct JobOutput<'a>(Box<dyn FnOnce() + Send + 'a>);
+pub(super) struct ErasedValue<'a>(Box<dyn FnOnce() + Send + 'a>);
 
-impl JobOutput<'_> {
+impl ErasedValue<'_> {
     /// Makes the value the result of the call.
     fn accept(self) {
         (self.0)();
@@ -116,12 +113,12 @@ impl<T: Send> ResultSlot<T> {
     }
 
     /// Wraps `value`, which moves into this slot if it is accepted.
-    pub(super) fn offer<'a>(&self, value: T) -> JobOutput<'a>
+    pub(super) fn offer<'a>(&self, value: T) -> ErasedValue<'a>
     where
         T: 'a,
     {
         let slot = Arc::clone(&self.0);
-        JobOutput(Box::new(move || *slot.lock() = Some(value)))
+        ErasedValue(Box::new(move || *slot.lock() = Some(value)))
     }
 
     pub(super) fn take(&self) -> T {

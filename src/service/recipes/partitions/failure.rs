@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::service::{FailureCause, FailurePolicy, JobFailure, failure::LOST_RESULT};
+use crate::service::{FailureCause, FailurePolicy, JobFailure};
 
 /// The report of a partition's job that has failed. See
 /// [`Partitioning::restart_on_failure`](super::Partitioning::restart_on_failure).
@@ -18,20 +18,17 @@ pub struct PartitionFailure {
     pub failures: u32,
     /// The time after which the job is started again, unless the partition moves first.
     pub delay: Duration,
-    /// Whether the job has returned a `Result`, whose error this report cannot show.
-    has_lost_result: bool,
 }
 
 impl PartitionFailure {
     /// Returns the policy that passes the failures of partitions to `report`.
     pub(super) fn policy(report: impl Fn(&Self) + Send + Sync + 'static) -> FailurePolicy {
         FailurePolicy::restart(move |failure| {
-            let JobFailure { partition, cause, failures, delay, has_lost_result, .. } =
-                failure.clone();
+            let JobFailure { partition, cause, failures, delay, .. } = failure.clone();
             // A failure without a partition is not that of a partition's job, and has no such
             // report.
             if let Some(partition) = partition {
-                report(&Self { partition, cause, failures, delay, has_lost_result });
+                report(&Self { partition, cause, failures, delay });
             }
         })
     }
@@ -39,12 +36,8 @@ impl PartitionFailure {
 
 impl fmt::Display for PartitionFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partition, cause, failures, delay, has_lost_result } = self;
+        let Self { partition, cause, failures, delay } = self;
         write!(f, "the job of partition {partition} {cause}")?;
-        write!(f, " (failure {failures}; it restarts in {delay:?})")?;
-        if *has_lost_result {
-            f.write_str(LOST_RESULT)?;
-        }
-        Ok(())
+        write!(f, " (failure {failures}; it restarts in {delay:?})")
     }
 }

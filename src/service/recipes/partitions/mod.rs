@@ -37,8 +37,7 @@ use crate::{
     path::Path,
     service::operating::Part,
     service::{
-        FailurePolicy, Followed, Operation, Service, Term, failure::is_result, parse_path,
-        writer::Writer,
+        FailurePolicy, Followed, JobOutput, Operation, Service, Term, parse_path, writer::Writer,
     },
     task::guarded_bytes,
 };
@@ -63,14 +62,11 @@ impl Service {
     /// return. A job that still runs at the end of the [notice](Partitioning::notice) is dropped. A
     /// job is dropped without notice if the lease runs out, or if the returned future is dropped.
     ///
-    /// The output of a job that was asked to stop is discarded, so the job must log its own errors.
-    ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
-    /// block. If one returns without having been asked to stop, [fails](Term::fail) or panics, the
-    /// others get notice, this instance leaves, and the call ends with that job's output, error or
+    /// block. If one returns without having been asked to stop, [fails](JobOutput) or panics, the
+    /// others get notice, this instance leaves, and the call ends with that job's value, error or
     /// panic. The partition then moves on, and may fail on the next instance too. To prevent that,
-    /// use a [failure policy](Self::with_failure_policy). A policy discards the output, so wrap a
-    /// job that returns a `Result` in [`Term::fail_on_error`].
+    /// use a [failure policy](Self::with_failure_policy).
     ///
     /// # Errors
     ///
@@ -87,8 +83,9 @@ impl Service {
     ///         while !term.is_stopping() {
     ///             // Resumes from the offset that the previous owner has saved.
     ///             let offset = consume_batch(partition).await;
-    ///             let _ = term.put(format!("/offsets/{partition}"), offset).await;
+    ///             term.put(format!("/offsets/{partition}"), offset).await?;
     ///         }
+    ///         Ok::<_, quorate::Error>(())
     ///     })
     ///     .await
     /// # }
@@ -99,27 +96,30 @@ impl Service {
         alias = "consumer_group",
         alias = "rebalance"
     )]
-    pub fn partitions<'a, F, J>(
+    pub fn partitions<'a, F, J, O>(
         &self,
         path: impl AsRef<str>,
         partitioning: impl Into<Partitioning>,
         job: F,
-    ) -> Operation<'a, J::Output>
+    ) -> Operation<'a, O::Value>
     where
         F: FnOnce(u32, Term) -> J + Clone + Send + 'a,
-        J: Future<Output: Send> + Send + 'a,
+        J: Future<Output = O> + Send + 'a,
+        O: JobOutput<Value: Send + 'a>,
     {
         // The jobs and their outputs are boxed, so that the recipe is not compiled again for the
         // application's types. The output that ends the call comes back through the slot.
         let result = ResultSlot::new();
         let slot = result.clone();
-        let job = BoxedJob::new(move |partition, term| {
+        let job = BoxedJob::new(move |partition, term: Term| {
             let job = job.clone();
             let slot = slot.clone();
-            Box::pin(async move { slot.offer(job(partition, term).await) })
+            Box::pin(async move {
+                let output = job(partition, term.clone()).await;
+                Some(slot.offer(term.accept(output)?))
+            })
         });
-        let call =
-            erased::run(self, path.as_ref(), partitioning.into(), is_result::<J::Output>(), job);
+        let call = erased::run(self, path.as_ref(), partitioning.into(), job);
         Operation::new(self.client(), call.map_ok(move |()| result.take()))
     }
 
@@ -138,15 +138,16 @@ impl Service {
     ///
     /// Panics if a job does, after the other jobs have had their notice and returned, unless there
     /// is a [failure policy](Self::with_failure_policy).
-    pub fn partitions_blocking<T: Send>(
+    pub fn partitions_blocking<O: JobOutput<Value: Send>>(
         &self,
         path: impl AsRef<str>,
         partitioning: impl Into<Partitioning>,
-        job: impl Fn(u32, Term) -> T + Sync,
-    ) -> Result<T, Error> {
+        job: impl Fn(u32, Term) -> O + Sync,
+    ) -> Result<O::Value, Error> {
         let result = ResultSlot::new();
-        let job = |partition, term| result.offer(job(partition, term));
-        erased::run_blocking(self, path.as_ref(), partitioning.into(), is_result::<T>(), &job)?;
+        let job =
+            |partition, term: Term| Some(result.offer(term.accept(job(partition, term.clone()))?));
+        erased::run_blocking(self, path.as_ref(), partitioning.into(), &job)?;
         Ok(result.take())
     }
 

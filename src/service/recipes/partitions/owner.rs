@@ -128,7 +128,7 @@ impl Task<'_> {
     /// Runs the job, in as many terms as it takes, until the partition is revoked.
     ///
     /// `start` begins the job of one term. Its future returns the job's output, or `None` after a
-    /// panic. A job on another thread keeps the guard that `start` gets, so that the partition is
+    /// failure. A job on another thread keeps the guard that `start` gets, so that the partition is
     /// not released while that thread runs.
     pub(super) async fn run<T, J: Future<Output = Result<Option<T>, Error>>>(
         self,

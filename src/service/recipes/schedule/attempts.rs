@@ -11,6 +11,8 @@ use super::{as_millis, history::RunReport, system_time};
 use crate::{
     client::{LeaseState, completion::Promise},
     mutant::Mutant,
+    op::{Op, Txn},
+    path::Path,
     service::{
         FailureCause, Term,
         failure::{FailureSubject, JobSupervisor},
@@ -38,11 +40,18 @@ pub(super) struct RunAttempt {
     /// Whether this is the only attempt, whatever the policy allows. That applies to an
     /// at-most-once schedule, and to a run that an operator has requested.
     pub(super) is_at_most_once: bool,
+    /// The time on the monotonic clock at which the following due time comes.
+    pub(super) next_due_at: Duration,
+    /// The znode that has the count as of the latest failure.
+    pub(super) failure_path: Path,
 }
 
 impl AttemptCount {
     /// The name of the znode.
     pub(super) const NAME: &str = "quorate-attempts";
+    /// The name of the znode with the count as of the latest attempt that has failed or timed out.
+    /// It has the same form, without the child.
+    pub(super) const FAILURE_NAME: &str = "quorate-failed-attempt";
 
     /// Parses the znode of the count. Invalid data stands for no attempts.
     ///
@@ -75,19 +84,42 @@ impl AttemptCount {
 }
 
 impl RunAttempt {
-    /// Returns whether no attempt may follow this one.
-    pub(super) fn is_last(&self) -> bool {
-        self.is_at_most_once || self.count.started >= self.supervisor.policy.run_attempts
+    /// Returns whether no further attempt may start at the time `start`. `last_failure` is the
+    /// count as of the latest failure, so the attempts since have crashed or lost their lease.
+    pub(super) fn is_last(&self, start: Duration, last_failure: AttemptCount) -> bool {
+        let AttemptCount { due, started } = self.count;
+        if self.is_at_most_once {
+            return true;
+        }
+        if let Some(attempts) = self.supervisor.policy.run_attempts {
+            return started >= attempts;
+        }
+        let crashes = started.saturating_sub(last_failure.of(due).started);
+        crashes >= RUN_ATTEMPTS || (started >= RUN_ATTEMPTS && start >= self.next_due_at)
     }
 
-    /// Reports the failure of this attempt. Returns the delay before the next attempt, which is at
-    /// least `least_delay`, or zero if no attempt follows.
-    pub(super) fn report(&self, cause: FailureCause, least_delay: Duration) -> Duration {
+    /// Reports and stores the failure of this attempt. Returns the delay before the next attempt,
+    /// which is at least `least_delay`, or `None` if no attempt follows.
+    pub(super) fn report(
+        &self,
+        cause: FailureCause,
+        least_delay: Duration,
+        leadership: &Term,
+    ) -> Option<Duration> {
         let AttemptCount { due, started } = self.count;
         let delay = self.supervisor.policy.delay(started).max(least_delay);
-        let delay = if self.is_last() { Duration::ZERO } else { delay };
-        self.supervisor.report(FailureSubject::Run(system_time(due)), cause, started, delay);
-        delay
+        let is_last = self.is_last(leadership.client().now().saturating_add(delay), self.count);
+        let reported = if is_last { Duration::ZERO } else { delay };
+        self.supervisor.report(FailureSubject::Run(system_time(due)), cause, started, reported);
+        if is_last {
+            return None;
+        }
+        if self.supervisor.policy.run_attempts.is_none() {
+            // If this is refused, the next leader counts the attempt as a crash.
+            let put = Op::Put { path: self.failure_path.clone(), data: self.count.encode() };
+            drop(leadership.txn(Txn::new(put).for_recipe()));
+        }
+        Some(delay)
     }
 
     /// Ends the term `run` at its timeout, and then gives up the `leadership`. Returns the task
@@ -132,7 +164,7 @@ impl RunAttempt {
                 _ => Duration::ZERO,
             };
             let remaining = promised_until.saturating_sub(host.now());
-            attempt.report(cause, remaining);
+            attempt.report(cause, remaining, leadership.term());
 
             // The claim is kept only until that deadline, and not for the policy's whole delay. The
             // next leader waits for the rest of that delay, and can meanwhile obey an operator who
@@ -170,6 +202,8 @@ fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
     }
 }
 
+/// By default, the fewest attempts at a due time, and the most that may crash in a row.
+const RUN_ATTEMPTS: u32 = 10;
 /// The start of the znode's data. The due time follows it, and then the number of attempts without
 /// the latest one.
 const MARKER: &str = "quorate:attempts ";

@@ -212,7 +212,7 @@ impl Caller {
                 this.service.sleep(PAUSE).await?;
             }
         };
-        self.service.lead("/jobs/leader", job).await?
+        self.service.lead::<_, _, Result<(), Error>>("/jobs/leader", job).await
     }
 
     /// Runs a schedule, and passes each run the term of the previous run on this machine.

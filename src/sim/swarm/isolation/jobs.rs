@@ -84,7 +84,8 @@ impl Job {
                 }
                 shared.fail(format!("{self:?} goes on on machine {machine} beside its successor"));
             };
-            join(work(term), check)
+            let both = join(work(term), check);
+            async move { _ = both.await }
         };
         let path = format!("/jobs/{}-{}-{}", self.machine, self.is_short, self.is_evicted);
         let ended = service.lead(path, job).await;

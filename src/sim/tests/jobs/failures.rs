@@ -128,7 +128,7 @@ fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
         let hung =
             fleet.spawn(service.schedule("/job", Schedule::every(SECOND), move |_, term| {
                 started.push(term);
-                pending()
+                pending::<()>()
             }));
         fleet.until(|| terms.len() == 1);
         let crate::client::LeaseState::Held { until } = terms.last().state() else { panic!() };
@@ -158,7 +158,7 @@ fn the_delay_doubles_up_to_its_limit_and_starts_again_after_a_minute_of_work() {
         let _call = if is_partition {
             fleet.spawn(service.partitions("/job", 1, move |_, term| {
                 started.push(term);
-                pending()
+                pending::<()>()
             }))
         } else {
             fleet.lead(&service, "/job", &terms)
@@ -216,15 +216,7 @@ fn a_report_escapes_the_message_of_its_job() {
     let cause = FailureCause::Failed { message: "one\n\x1b[2Jtwo".into() };
     let path = "/job".parse().unwrap();
     let due = Some(SystemTime::UNIX_EPOCH + 90 * SECOND);
-    let failure = JobFailure {
-        path,
-        partition: None,
-        due,
-        cause,
-        failures: 2,
-        delay: 200 * MS,
-        has_lost_result: false,
-    };
+    let failure = JobFailure { path, partition: None, due, cause, failures: 2, delay: 200 * MS };
     let expected = "the run of /job for Unix time 90 failed: one\\n\\u{1b}[2Jtwo (failure 2; it \
                     restarts in 200ms)";
     assert_eq!(failure.to_string(), expected);
@@ -345,7 +337,7 @@ fn a_run_that_blocks_its_call_beyond_the_timeout_moves_to_another_instance() {
     let service = fleet.service(0).with_failure_policy(policy.clone());
     let blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
         started.push(term);
-        pending()
+        pending::<()>()
     });
     let mut blocked = Polled::new(blocked);
     fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
@@ -385,7 +377,7 @@ fn a_run_that_fails_and_then_blocks_still_times_out() {
     let service = fleet.service(0).with_failure_policy(failures.policy().run_timeout(SECOND));
     let blocked = service.schedule("/job", Schedule::every(SECOND), move |_, term| {
         started.push(term);
-        pending()
+        pending::<()>()
     });
     let mut blocked = Polled::new(blocked);
     fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
@@ -429,4 +421,54 @@ fn a_panic_in_the_destructor_of_a_job_does_not_end_its_call() {
     let paths: BTreeSet<_> = failures.entries().into_iter().map(|failure| failure.path).collect();
     assert_eq!(paths.len(), 3);
     assert!(calls.iter().all(|call| !call.is_finished()));
+}
+
+/// Starts a schedule whose first time is due within seconds, and the next `interval` later.
+fn rare<J: Future<Output = ()> + Send + 'static>(
+    fleet: &mut Fleet,
+    (index, interval): (usize, Duration),
+    (failures, runs): (&Log<JobFailure>, &Runs),
+    act: impl Fn(u64, Term) -> J + Clone + Send + 'static,
+) -> Task<Result<(), Error>> {
+    let policy = failures.policy().delays(SECOND, SECOND);
+    schedule(fleet, index, (Schedule::every(interval), policy), runs, act)
+}
+
+fn fails(_: u64, term: Term) -> std::future::Ready<()> {
+    term.fail("down");
+    ready(())
+}
+
+#[test]
+fn by_default_a_failing_run_is_retried_until_the_next_due_time_and_at_least_ten_times() {
+    for (interval, attempts) in [(20 * SECOND, 17..=20), (2 * SECOND, 10..=10)] {
+        let mut fleet = Fleet::new();
+        let (failures, runs) = (Log::new(), Runs::new());
+        let _calls = [0, 1].map(|at| rare(&mut fleet, (at, interval), (&failures, &runs), fails));
+        fleet.until(|| numbers(&runs).last().is_some_and(|number| *number > 0));
+        assert!(attempts.contains(&(runs.len() - 1)), "{:?}", numbers(&runs));
+        let reports = reports(&failures);
+        let last = runs.len() - 1;
+        let expected = [format!("failed: down {last} 0ns"), format!("is given up {last} 0ns")];
+        assert_eq!(reports[last - 1..=last], expected);
+    }
+}
+
+#[test]
+fn by_default_a_run_is_given_up_after_ten_crashes_in_a_row() {
+    let mut fleet = fixtures::sole_member();
+    let (failures, runs) = (Log::new(), Runs::new());
+    let at = (0, 1_000 * SECOND);
+    let failing = rare(&mut fleet, at, (&failures, &runs), fails);
+    fleet.run(2_000 * SECOND, |_| runs.len() == 12);
+    fleet.run_for(PROMPT);
+    drop(failing);
+    for crashes in 1..=10 {
+        let _crashed = rare(&mut fleet, at, (&failures, &runs), |_, _| pending());
+        fleet.until(|| runs.len() == 12 + crashes);
+        fleet.restart(0);
+    }
+    let _call = rare(&mut fleet, at, (&failures, &runs), |_, _| pending());
+    fleet.until(|| failures.last().cause == FailureCause::GivenUp);
+    assert_eq!(numbers(&runs), [0; 22]);
 }

@@ -244,12 +244,14 @@ fn a_path_that_is_created_unreadable_is_denied_until_it_is_deleted_or_replaced()
             [vec![delete("/value")], vec![delete("/value"), create("/value", Acl::open())]];
         for ending in endings {
             administer(fleet, [create("/value", unreadable())]);
-            fleet.expect(Duration::ZERO..=PROMPT, || value.error().is_some());
+            let is_denied = || value.error().is_some_and(|error| error.op().is_some());
+            fleet.expect(Duration::ZERO..=PROMPT, is_denied);
             administer(fleet, ending);
-            fleet.expect(Duration::ZERO..=PROMPT, || value.error().is_none());
+            fleet.expect(Duration::ZERO..=PROMPT, || !is_denied());
         }
         // No event reports a creation in the transaction that deletes an unreadable znode.
-        fleet.expect(Duration::ZERO..=6 * SECOND, || value.latest() == Some("new".into()));
+        fleet.expect(Duration::ZERO..=6 * SECOND, || value.error().is_none());
+        assert_eq!(value.latest().unwrap(), "new");
 
         administer(fleet, [hide("/value")]);
         fleet.run_for(75 * SECOND);

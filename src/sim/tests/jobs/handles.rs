@@ -1,4 +1,4 @@
-//! The behavior of guards, candidates and `Term::fail_on_error`, beyond the rules for all jobs that
+//! The behavior of guards, candidates and errors of jobs, beyond the rules for all jobs that
 //! the module `table` checks, and the removal of a registration.
 
 use bytes::Bytes;
@@ -479,12 +479,10 @@ fn an_error_is_a_failure_in_every_kind_of_job() {
     let mut fleet = Fleet::new();
     let failures = Log::new();
     let service = fleet.service(0).with_failure_policy(failures.policy());
-    let job = |term: Term| {
-        term.fail_on_error(async |term| {
-            term.put("/value", "four").await?;
-            "four".parse::<u32>()?;
-            Ok(())
-        })
+    let job = async |term: Term| -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        term.put("/value", "four").await?;
+        "four".parse::<u32>()?;
+        Ok(())
     };
     let _calls = [
         service.lead("/leader", job).boxed(),
@@ -499,15 +497,21 @@ fn an_error_is_a_failure_in_every_kind_of_job() {
     for failure in failures.entries() {
         assert_eq!(failure.cause.to_string(), "failed: invalid digit found in string");
     }
-    let failed = fleet.wait(service.with_lock("/lock", job));
-    assert!(matches!(failed, Err(Error::JobFailed { .. })), "{failed:?}");
+    assert!(fleet.wait(service.with_lock("/lock", job)).unwrap().is_err());
+}
 
-    let blocking = |work: fn(Term) -> _| {
-        service.with_lock("/lock", async move |term| term.fail_on_error_blocking(work))
+#[test]
+fn an_error_after_notice_is_an_interruption_even_if_the_job_has_not_looked() {
+    let mut fleet = Fleet::new();
+    let failures = Log::new();
+    let service = fleet.service(0).with_failure_policy(failures.policy());
+    let closing = service.clone();
+    let job = async move |_, _| {
+        drop(closing.close());
+        closing.sleep(SECOND).await
     };
-    assert_eq!(fleet.wait(blocking(|_| Ok(()))), Ok(()));
-    let failed = fleet.wait(blocking(|_| Err("no database".into())));
-    assert!(matches!(failed, Err(Error::JobFailed { message, .. }) if message == "no database"));
+    assert_eq!(fleet.wait(service.partitions("/group", 1, job)), Err(Error::ServiceClosed));
+    assert_eq!(failures.entries(), []);
 }
 
 /// A job that has checked its notice counts as interrupted, and the call would then fail.

@@ -213,7 +213,7 @@ fn a_path_that_has_become_a_semaphore_is_deleted() {
 }
 
 #[test]
-fn a_put_keeps_a_path_but_a_set_an_acl_or_a_quota_does_not() {
+fn a_put_a_set_an_acl_or_a_quota_keeps_a_path() {
     let parent = || path("/orders/17");
     let acl = everyone(Rights::ALL);
     let quota = Some(Quota { nodes_hard: Some(100), ..Quota::default() });
@@ -229,9 +229,7 @@ fn a_put_keeps_a_path_but_a_set_an_acl_or_a_quota_does_not() {
         fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
         fleet.wait(held.release()).unwrap();
         fleet.run_for(6 * GRACE);
-        let stays = matches!(change, Op::Put { .. });
-        let expected: &[&str] = if stays { &["/orders", "/orders/17"] } else { &[] };
-        assert_eq!(znodes_of_locks(&fleet), expected, "{change:?}");
+        assert_eq!(znodes_of_locks(&fleet), ["/orders", "/orders/17"], "{change:?}");
     }
 }
 

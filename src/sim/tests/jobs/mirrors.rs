@@ -9,8 +9,11 @@ use super::{
 };
 use crate::{
     config::Limits,
-    cost::Spent,
+    cost::{Spent, Unit},
     op::{Acl, Identities, Op, Rights, Txn},
+    path::Path,
+    request::SubmitError,
+    service::Mirror,
     sim::{
         check::mirror::{CheckedMirror, SubtreeStates},
         rng::Rng,
@@ -32,17 +35,35 @@ impl Scene {
     /// Starts three servers with a short history and a short log, and a remote client. They are
     /// `Member`s if the seed is odd, and otherwise `Host`s.
     fn new(seed: u64, changes_acls: bool) -> Self {
-        let limits =
-            Limits { history_count_max: 30, log_tail_bytes_max: 1 << 10, ..Limits::default() };
-        let builder = if seed % 2 == 1 { Fleet::members() } else { Cluster::builder() }.seed(seed);
-        let mut fleet = Fleet::of(builder.config(move |config| config.limits(limits.clone())));
-        add_remote_client(&mut fleet);
-        let states = SubtreeStates::new(ROOT);
-        let mut scene = Self { fleet, rng: Rng::new(seed), states, mirrors: vec![], changes_acls };
+        let mut scene = Self::without_mirrors(seed, |builder| builder);
+        scene.changes_acls = changes_acls;
         for machine in [0, 2, 3] {
             scene.add_mirror(machine);
         }
         scene
+    }
+
+    /// Starts those machines on links of 10 Mbit/s, with a subtree whose load takes two seconds.
+    fn slow(seed: u64) -> Self {
+        let slow_down =
+            |builder: Builder| builder.bandwidth(10_000_000).round_trips(|_, _| 20 * MS);
+        let mut scene = Self::without_mirrors(seed, slow_down);
+        for number in 0..24 {
+            let put = scene.fleet.service(2).put(format!("/t/large/{number}"), vec![1; 100_000]);
+            scene.fleet.wait(put).unwrap();
+        }
+        scene
+    }
+
+    fn without_mirrors(seed: u64, configure: fn(Builder) -> Builder) -> Self {
+        let limits =
+            Limits { history_count_max: 30, log_tail_bytes_max: 1 << 10, ..Limits::default() };
+        let builder = if seed % 2 == 1 { Fleet::members() } else { Cluster::builder() }.seed(seed);
+        let mut fleet =
+            Fleet::of(configure(builder).config(move |config| config.limits(limits.clone())));
+        add_remote_client(&mut fleet);
+        let states = SubtreeStates::new(ROOT);
+        Self { fleet, rng: Rng::new(seed), states, mirrors: vec![], changes_acls: false }
     }
 
     fn add_mirror(&mut self, machine: usize) {
@@ -85,7 +106,7 @@ impl Scene {
         let names = ["/t/a", "/t/b", "/t/a/x", "/t/a/y", "/t/b/x", "/t/c", "/other", ROOT];
         let path = path(self.rng.pick(&names).unwrap());
         match self.rng.below(16) {
-            0 => Op::DeleteTree { path },
+            0 if path.as_str() != ROOT || !self.is_large() => Op::DeleteTree { path },
             1..5 => Op::DeleteIfPresent { path },
             5 if self.changes_acls => {
                 Op::SetAcl { path, acl: everyone(Rights::WRITE), version: None }
@@ -93,6 +114,10 @@ impl Scene {
             6..9 if self.changes_acls => Op::SetAcl { path, acl: Acl::open(), version: None },
             _ => Op::Put { path, data: self.rng.below(3).to_string().into() },
         }
+    }
+
+    fn is_large(&self) -> bool {
+        fixtures::children(&self.fleet, "/t/large") > 0
     }
 
     /// Makes the root readable, and checks that all mirrors reach the newest state.
@@ -105,10 +130,17 @@ impl Scene {
         let call = self.fleet.spawn(admin.txn(Txn::all([root, open])));
         self.run(8 * SECOND);
         call.take().unwrap();
+        // A reload can lead to reads, then to an error, and only then to a batch.
+        for _ in 0..3 {
+            for (_, checked) in &mut self.mirrors {
+                checked.poll(&self.states);
+            }
+            self.run(PROMPT);
+        }
         for (machine, checked) in &mut self.mirrors {
-            checked.poll(&self.states);
-            assert_eq!(checked.mirror.znodes(), self.states.newest(), "on machine {machine}");
-            assert_eq!(checked.mirror.error(), None);
+            assert!(checked.readable() == *self.states.newest(), "on machine {machine}");
+            let error = checked.mirror.error();
+            assert!(matches!(error, None | Some(Error::Hidden { .. })), "{error:?}");
         }
     }
 }
@@ -130,6 +162,135 @@ fn each_batch_leads_to_a_state_of_the_tree_through_partitions_compactions_and_ac
             scene.settle();
         }
         assert!(scene.mirrors[0].1.batches > 10, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_load_that_outlasts_the_history_completes_and_hides_no_acknowledged_write() {
+    for seed in 0..length::pick(1, 20) {
+        let mut scene = Scene::slow(seed);
+        let service = scene.fleet.service(3);
+        let mirror = scene.fleet.spawn(service.mirror(ROOT));
+        let followed = scene.fleet.spawn(service.follow_tree(ROOT));
+        // The history has the last second.
+        scene.write(1, 300);
+        assert!(mirror.is_finished() && followed.is_finished(), "seed {seed}: nothing is loaded");
+        let mut checked = CheckedMirror::new(mirror.take().unwrap());
+        let followed = followed.take().unwrap();
+
+        // The partition outlasts the connection.
+        scene.fleet.isolate(3);
+        scene.write(1, 400);
+        scene.fleet.cluster.heal();
+        let mut writes_while_behind = 0;
+        for number in 0..40 {
+            let data = number.to_string();
+            let put = scene.fleet.spawn(service.put("/t/own", data.clone()));
+            while !put.is_finished() {
+                scene.write(1, 1);
+            }
+            scene.write(1, 3);
+            if put.take().is_err() {
+                continue;
+            }
+            if checked.poll(&scene.states) {
+                assert_eq!(checked.mirror.znodes()["/t/own"].data, data, "seed {seed}");
+            }
+            match followed.error() {
+                Some(_) => writes_while_behind += 1,
+                None => assert!(followed.latest().get("/t/own") == Some(&data.into()), "{seed}"),
+            }
+        }
+        assert!(writes_while_behind > 0, "seed {seed}: the writes have waited for the reload");
+        scene.mirrors.push((3, checked));
+        scene.settle();
+    }
+}
+
+#[test]
+fn a_subtree_that_changes_faster_than_the_link_carries_is_an_error() {
+    let mut fleet = Fleet::of(Cluster::builder().nodes(1).bandwidth(10_000_000));
+    let remote = add_remote_client(&mut fleet);
+    let writer = fleet.service(0);
+    for number in 0..24 {
+        fleet.wait(writer.put(format!("/t/{number}"), vec![1; 100_000])).unwrap();
+    }
+    let call = fleet.spawn(fleet.service(remote).mirror(ROOT));
+    for _ in 0..600 {
+        if !call.is_finished() {
+            drop(writer.put("/t/0", vec![2; 400_000]));
+            fleet.run_for(100 * MS);
+        }
+    }
+    assert_eq!(call.take().unwrap_err(), Error::ChangesTooFast { path: path(ROOT) });
+}
+
+#[test]
+fn a_hidden_znode_stays_until_it_is_deleted_and_only_the_mirror_that_has_shown_it_names_it() {
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    let admin = fleet.client(0).with_identities(Identities::superuser());
+    for machine in [0, remote] {
+        let service = fleet.service(machine);
+        let [root, hidden, gone] =
+            ["", "/hidden", "/gone"].map(|end| path(&format!("/{machine}{end}")));
+        for znode in [&hidden, &gone] {
+            fleet.wait(service.put(znode, "value")).unwrap();
+        }
+        let mut mirror = fleet.wait(service.mirror(&root)).unwrap();
+        let followed = fleet.wait(service.follow_tree(&root)).unwrap();
+        assert_eq!(next(&mut fleet, &mut mirror).unwrap().len(), 3);
+        assert_eq!(followed.get().len(), 3);
+
+        // The mirror records neither deletion, because it waits for its reload.
+        for znode in [&hidden, &gone] {
+            fleet.wait(admin.set_acl(znode, everyone(Rights::WRITE), None)).unwrap();
+        }
+        fleet.wait(admin.delete(&gone, None)).unwrap();
+        assert_eq!(mirror.error(), Some(Error::Behind { path: root.clone() }));
+        let error = Error::Hidden { paths: vec![hidden.clone()] };
+        assert_eq!(next(&mut fleet, &mut mirror), Err(error.clone()));
+        assert_eq!(next(&mut fleet, &mut mirror), Ok(vec![gone.clone()]));
+        assert_eq!(mirror.znodes()[&hidden].data, "value");
+        assert_eq!(mirror.error(), Some(error));
+        fleet.until(|| followed.error().is_none());
+        assert!(followed.latest().keys().eq([&root, &hidden]));
+
+        let mut later = fleet.wait(service.mirror(&root)).unwrap();
+        assert_eq!(next(&mut fleet, &mut later), Ok(vec![root.clone()]));
+        assert_eq!(later.error(), None);
+
+        fleet.wait(admin.delete(&hidden, None)).unwrap();
+        assert_eq!(next(&mut fleet, &mut mirror), Ok(vec![hidden.clone()]));
+        assert_eq!(mirror.error(), None);
+        fleet.until(|| followed.latest().len() == 1);
+    }
+}
+
+/// Waits for the next batch, and returns its paths.
+fn next(fleet: &mut Fleet, mirror: &mut Mirror) -> Result<Vec<Path>, Error> {
+    let mut batch = None;
+    fleet.until(|| {
+        batch = mirror.next_timeout(Duration::ZERO);
+        batch.is_some()
+    });
+    Ok(batch.unwrap()?.into_iter().map(|change| change.path).collect())
+}
+
+#[test]
+fn the_copies_on_a_member_that_is_cut_off_say_so() {
+    let mut fleet = Fleet::new();
+    for machine in [0, 2] {
+        let service = fleet.service(machine);
+        let mirror = fleet.wait(service.mirror(ROOT)).unwrap();
+        let followed = fleet.wait(service.follow(ROOT)).unwrap();
+        fleet.run_for(10 * SECOND);
+        assert_eq!((mirror.error(), followed.error()), (None, None));
+        fleet.isolate(machine);
+        fleet.expect(2 * SECOND..=6 * SECOND, || mirror.error().is_some());
+        assert_eq!(followed.error(), Some(SubmitError::NoLeader.into()));
+        fleet.cluster.heal();
+        fleet.until(|| mirror.error().is_none());
     }
 }
 
@@ -198,11 +359,33 @@ fn an_unreadable_root_is_an_error_and_the_end_of_the_member_ends_the_batches() {
     fleet.wait(fleet.client(0).set_acl(&path(ROOT), acl, None)).unwrap();
     fleet.wait(service.put("/t/a", "new")).unwrap();
     assert!(mirror.error().unwrap().to_string().contains(ROOT));
+    assert_eq!(mirror.next_timeout(Duration::ZERO), mirror.error().map(Err));
     assert_eq!(mirror.next_timeout(Duration::ZERO), None);
 
     fleet.restart(0);
     assert!(matches!(mirror.next_timeout(Duration::ZERO), Some(Err(Error::Closed { .. }))));
     assert_eq!(mirror.next_timeout(Duration::ZERO), None);
+}
+
+#[test]
+fn the_host_copies_the_subtree_of_an_unread_mirror_in_steps() {
+    let mut fleet = sole_member();
+    let service = fleet.service(0);
+    let puts = (0..1_000).map(|n| Op::Put { path: path(&format!("/t/{n}")), data: "old".into() });
+    fleet.wait(service.txn(Txn::all(puts))).unwrap();
+    fleet.run_for(SECOND);
+    let mut mirror = fleet.wait(service.mirror(ROOT)).unwrap();
+    let [first_second, at_rest] = [(); 2].map(|()| {
+        let before = Spent::now();
+        fleet.run_for(SECOND);
+        Spent::now().since(before)
+    });
+    assert!(first_second >= at_rest + Unit::Event.time(500), "it holds a view of the tree");
+
+    fleet.wait(service.put("/t/999", "new")).unwrap();
+    assert_eq!(next(&mut fleet, &mut mirror).unwrap().len(), 1_001);
+    assert_eq!(mirror.znodes()["/t/998"].data, "old");
+    assert_eq!(mirror.znodes()["/t/999"].data, "new");
 }
 
 #[test]

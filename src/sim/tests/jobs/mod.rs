@@ -21,6 +21,7 @@ mod handles;
 mod hidden;
 mod inner_locks;
 mod lasting_refusals;
+mod lasting_writes;
 mod life_cycle;
 mod load;
 mod lock_paths;
@@ -130,7 +131,7 @@ impl Fleet {
         let terms = terms.clone();
         self.spawn(service.lead(path, move |term| {
             terms.push(term);
-            pending()
+            pending::<()>()
         }))
     }
 

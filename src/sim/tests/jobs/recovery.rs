@@ -62,7 +62,7 @@ fn a_blocked_run_that_times_out_without_a_quorum_gives_up_its_claim() {
         let started = terms.clone();
         let blocked = service.schedule("/app/job", Schedule::every(SECOND), move |_, term| {
             started.push(term);
-            pending()
+            pending::<()>()
         });
         let mut blocked = Polled::new(blocked);
         fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
@@ -285,11 +285,11 @@ fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
         let oldest = Partitioning::new(1).strategy(|_| vec![0]);
         let every_second = Schedule::every(SECOND);
         let calls = [
-            fleet.spawn(service.lead("/leader", |_| pending())),
-            fleet.spawn(service.with_lock("/lock", |_| pending())),
-            fleet.spawn(service.semaphore("/permits", 1).run(|_| pending())),
-            fleet.spawn(service.schedule("/report", every_second, |_, _| pending())),
-            fleet.spawn(service.partitions("/group", oldest, |_, _| pending())),
+            fleet.spawn(service.lead("/leader", |_| pending::<()>())),
+            fleet.spawn(service.with_lock("/lock", |_| pending::<()>())),
+            fleet.spawn(service.semaphore("/permits", 1).run(|_| pending::<()>())),
+            fleet.spawn(service.schedule("/report", every_second, |_, _| pending::<()>())),
+            fleet.spawn(service.partitions("/group", oldest, |_, _| pending::<()>())),
         ];
         fleet.run_for(SECOND);
         calls
@@ -354,7 +354,7 @@ fn a_run_that_outlasts_an_orderly_shutdown_uses_up_no_attempt() {
             let call =
                 fleet.spawn(service.schedule("/job", Schedule::every(SECOND), move |due, _| {
                     started.push(due);
-                    pending()
+                    pending::<()>()
                 }));
             fleet.until(|| runs.len() == attempts);
             // An application that selects between a shutdown signal and the call drops the call
@@ -396,7 +396,7 @@ fn an_instance_that_is_too_distant_for_its_ttl_falls_back_to_a_longer_one() {
             schedule(&mut fleet, &distant, &runs),
             fleet.spawn(distant.partitions("/group", 1, move |_, term| {
                 started.push(term);
-                pending()
+                pending::<()>()
             })),
         ];
         // The instance falls back within this time. After that, its two terms must last, and its

@@ -39,7 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             let _registration = service.register(path, "worker").wait()?;
             // The election has another path, so that the registration is the only znode below
             // `PATH`.
-            service.lead_blocking(format!("{path}-leader"), |_| hold())??;
+            service.lead_blocking(format!("{path}-leader"), |_| hold())?;
         }
         other => return Err(format!("unknown style {other:?}").into()),
     }

@@ -37,9 +37,11 @@ impl Use {
                 service.with_layout(Layout::Kazoo).semaphore(path, limit).run(|_| pending()).await
             }
             Self::Barrier(size) => service.barrier(path, size).await.map(drop),
-            Self::Partitions(count) => service.partitions(path, count, |_, _| pending()).await,
+            Self::Partitions(count) => {
+                service.partitions(path, count, |_, _| pending::<()>()).await
+            }
             Self::Schedule(every) => {
-                service.schedule(path, Schedule::every(every), |_, _| pending()).await
+                service.schedule(path, Schedule::every(every), |_, _| pending::<()>()).await
             }
             Self::Ids(block) => service.ids(path, block).next().await.map(drop),
         }

@@ -19,9 +19,7 @@ fn policy(failures: &Log<JobFailure>) -> FailurePolicy {
 #[test]
 fn an_error_ends_a_call_unless_a_policy_restarts_the_job_with_growing_delays() {
     on_member_and_remote(|mut sim| {
-        let lead = |service: &Service| {
-            service.lead("/job", |term| term.fail_on_error(async |_| Err("no database".into())))
-        };
+        let lead = |service: &Service| service.lead("/job", async |_| Err::<(), _>("no database"));
         let service = sim.service(sim.local);
         let error = sim.wait(lead(&service)).unwrap_err();
         assert!(matches!(error, Error::JobFailed { message, .. } if message == "no database"));
@@ -44,7 +42,7 @@ fn a_run_that_hangs_times_out_and_is_given_up_after_its_attempts() {
         let policy = policy(&failures).run_timeout(SECOND).run_attempts(2);
         let service = sim.service_with_ttl(sim.local, 3 * SECOND).with_failure_policy(policy);
         let schedule = Schedule::every(SECOND).at_least_once();
-        let _call = sim.spawn(service.schedule("/job", schedule, |_, _| pending()));
+        let _call = sim.spawn(service.schedule("/job", schedule, |_, _| pending::<()>()));
         sim.run_until(|| failures.len() >= 3);
         let causes: Vec<_> = failures.take().into_iter().map(|failure| failure.cause).collect();
         // Each of the two attempts is reported, and then the due time is reported as given up.

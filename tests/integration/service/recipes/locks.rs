@@ -126,7 +126,7 @@ fn anyone_can_follow_the_leader() {
         let owned = String::from("moved into the job");
         let job = |_| async move {
             pending::<()>().await;
-            owned
+            drop(owned);
         };
         let first = sim.spawn(service.lead_with("/leader", "first", job.clone()));
         sim.run_until(|| leader.latest() == value("first"));

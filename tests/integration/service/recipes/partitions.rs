@@ -155,8 +155,7 @@ fn a_blocking_job_keeps_its_partition_until_it_returns() {
         });
         wait_until(|| running.load(Ordering::SeqCst) == 2);
         let second = other.partitions_blocking("/ingest", 2, |_, term| {
-            term.put("/done", "yes").wait().unwrap();
-            running.load(Ordering::SeqCst)
+            term.put("/done", "yes").wait().map(|()| running.load(Ordering::SeqCst))
         });
         // The second member's job saw only one of the first member's two jobs. The other one had
         // returned before its partition moved.

@@ -1,100 +1,88 @@
-//! Jobs that return a `Result` without `Term::fail_on_error` (docs/jobs.md, "Failures").
-//!
-//! The job of a schedule cannot return one, which a doctest of `fail_on_error` checks.
+//! Jobs that return a `Result` (docs/jobs.md, "Failures").
 
-use std::{io, thread};
+use std::{io, thread, time::Duration};
 
 use fixtures::cluster::patient;
 use quorate::{
-    Member, Service,
-    service::{FailurePolicy, Partitioning},
+    Error, Member, Service,
+    service::{FailureCause, FailurePolicy, Schedule},
 };
-use testkit::log::{Log, LogCapture};
+use testkit::log::Log;
 
 use crate::service::fixture::wait_until;
 
+/// Each call whose job moves, with a job that fails.
+const CALLS: [fn(&Service, &str) -> Result<(), Error>; 6] = [
+    |service, path| service.lead(path, async |_| down()).wait(),
+    |service, path| service.lead_blocking(path, |_| down()),
+    |service, path| service.partitions(path, 1, async |_, _| down()).wait(),
+    |service, path| service.partitions_blocking(path, 1, |_, _| down()),
+    |service, path| service.schedule(path, often(), async |_, _| down()).wait(),
+    |service, path| service.schedule_blocking(path, often(), |_, _| down()),
+];
+
 #[test]
-fn the_report_of_a_partition_whose_result_is_discarded_names_the_adapter() {
-    for is_blocking in [false, true] {
-        let (member, log) = start();
-        let reports = Log::new();
-        let reported = reports.clone();
-        let service = member.with_failure_policy(FailurePolicy::restart(move |failure| {
-            reported.push(failure.to_string());
-        }));
-        let reported = reports.clone();
-        let own_policy = Partitioning::new(1)
-            .restart_on_failure(move |failure| reported.push(format!("own: {failure}")));
-        thread::scope(|scope| {
-            for (path, options) in [("/a", Partitioning::new(1)), ("/b", own_policy)] {
-                let service = &service;
-                scope.spawn(move || partitions(service, path, options, is_blocking).unwrap_err());
-            }
-            wait_until(|| {
-                let reports = reports.entries();
-                let own = reports.iter().filter(|report| report.starts_with("own")).count();
-                own > 0 && own < reports.len()
-            });
-            member.close().wait().unwrap();
-        });
-        for report in reports.entries() {
-            assert!(report.contains("returned without notice (failure "), "{report}");
-            assert!(report.contains("fail_on_error"), "{report}");
-        }
-        assert!(log.text().contains("fail_on_error"));
+fn without_a_policy_the_call_fails_with_the_error_of_its_job() {
+    let member = start();
+    for (number, call) in CALLS.iter().enumerate() {
+        let error = call(&member, &format!("/{number}")).unwrap_err();
+        assert!(matches!(&error, Error::JobFailed { message, .. } if message == DOWN), "{error}");
     }
 }
 
 #[test]
-fn a_result_that_ends_a_leader_or_partitions_is_returned_and_the_log_names_the_adapter() {
-    let (member, log) = start();
-    let hints = || log.text().matches("fail_on_error").count();
-    let supervised = member.with_failure_policy(FailurePolicy::restart(|_| {}));
-    supervised.lead("/leader", async |_| {}).wait().unwrap();
-    member.partitions("/unit", 1, async |_, _| {}).wait().unwrap();
-    assert_eq!(hints(), 0);
+fn a_policy_hears_the_error_and_runs_the_job_again() {
+    for call in CALLS {
+        let member = start();
+        let failures = Log::new();
+        let reported = failures.clone();
+        let policy = FailurePolicy::restart(move |failure| reported.push(failure.clone()));
+        let service = member.with_failure_policy(policy);
+        thread::scope(|scope| {
+            let call = scope.spawn(|| call(&service, "/job"));
+            wait_until(|| failures.len() >= 2);
+            member.close().wait().unwrap();
+            assert_eq!(call.join().unwrap(), Err(Error::ServiceClosed));
+        });
+        let cause = &failures.entries()[0].cause;
+        assert!(matches!(cause, FailureCause::Failed { message, .. } if message == DOWN));
+    }
+}
 
-    assert_down(supervised.lead("/leader", async |_| down()).wait().unwrap());
-    assert_down(supervised.lead_blocking("/leader", |_| down()).unwrap());
-    assert_down(partitions(&member, "/a", Partitioning::new(1), false).unwrap());
-    assert_down(partitions(&member, "/b", Partitioning::new(1), true).unwrap());
-    assert_eq!(hints(), 4);
+#[test]
+fn a_job_that_succeeds_gives_its_value_to_the_call() {
+    let member = start();
+    assert_eq!(member.lead("/leader", async |_| io::Result::Ok(7)).wait(), Ok(7));
+    assert_eq!(member.partitions_blocking("/group", 1, |_, _| io::Result::Ok(7)), Ok(7));
+    // The type of a job that never returns needs no annotation.
+    drop(member.lead("/endless", async |_| {
+        loop {
+            member.sleep(Duration::MAX).await.unwrap();
+        }
+    }));
 }
 
 /// The job of a lock runs once for a caller who waits for it, and often for each request.
 #[test]
 fn the_result_of_a_lock_or_a_semaphore_is_only_returned() {
-    let (member, log) = start();
+    let member = start();
     let service = member.with_failure_policy(FailurePolicy::restart(|_| {}));
     for lock in [service.lock("/lock"), service.semaphore("/semaphore", 2)] {
-        assert_down(lock.run(async |_| down()).wait().unwrap());
-        assert_down(lock.run_blocking(|_| down()).unwrap());
+        assert_eq!(lock.run(async |_| down()).wait().unwrap().unwrap_err().to_string(), DOWN);
+        assert_eq!(lock.run_blocking(|_| down()).unwrap().unwrap_err().to_string(), DOWN);
     }
-    assert!(!log.text().contains("fail_on_error"));
 }
 
-fn start() -> (Member, LogCapture) {
-    let log = LogCapture::default();
-    (Member::standalone().configure(patient).logger(log.logger()).start().unwrap(), log)
+fn start() -> Member {
+    Member::standalone().configure(patient).start().unwrap()
 }
 
-fn partitions(
-    service: &Service,
-    path: &str,
-    options: Partitioning,
-    is_blocking: bool,
-) -> Result<io::Result<()>, quorate::Error> {
-    if is_blocking {
-        return service.partitions_blocking(path, options, |_, _| down());
-    }
-    service.partitions(path, options, async |_, _| down()).wait()
+fn often() -> Schedule {
+    Schedule::every(Duration::from_millis(100))
 }
 
 fn down() -> io::Result<()> {
-    Err(io::Error::other("the database is down"))
+    Err(io::Error::other(DOWN))
 }
 
-#[track_caller]
-fn assert_down(output: io::Result<()>) {
-    assert_eq!(output.unwrap_err().to_string(), "the database is down");
-}
+const DOWN: &str = "the database is down";

@@ -154,7 +154,7 @@ fn a_run_that_ignores_its_notice_does_not_hold_up_the_shutdown() {
     let log = terms.clone();
     let job = move |_, term| {
         log.push(term);
-        pending()
+        pending::<()>()
     };
     let call = sim.spawn(service.schedule("/report", Schedule::every(SECOND), job));
     sim.run_until(|| terms.entries().len() == 1);
@@ -207,7 +207,8 @@ fn a_second_failover_keeps_the_time_of_a_change() {
     sim.run_for(5 * SECOND);
     // This leader changes the interval at 5.25 s. It hangs in the overdue run of the old schedule,
     // that of 4 s, and ends there.
-    let stuck = sim.spawn(service.schedule("/report", Schedule::every(SECOND), |_, _| pending()));
+    let stuck =
+        sim.spawn(service.schedule("/report", Schedule::every(SECOND), |_, _| pending::<()>()));
     sim.run_for(3 * SECOND);
     drop(stuck);
     let _new = run(&mut sim, &service, Schedule::every(SECOND), &log);

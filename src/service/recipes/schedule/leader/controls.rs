@@ -183,6 +183,8 @@ impl Leader<'_> {
             supervisor,
             count,
             is_at_most_once: true,
+            next_due_at: Duration::ZERO,
+            failure_path: self.scheduler.failure_path.clone(),
         });
         self.attempt(Occasion::Requested(due), attempt, job).await
     }

@@ -85,6 +85,8 @@ pub(super) struct Leader<'a> {
     /// Whether the znode of the attempts has a child, which stands for the latest attempt. See
     /// [`AttemptCount::parse`].
     has_latest_attempt: bool,
+    /// The count as of the latest attempt that is known to have failed or timed out.
+    last_failure: AttemptCount,
     /// Whether the progress may lack runs, because it is from before a restore, a rescue or the
     /// loss of all instances.
     is_restored: bool,
@@ -139,6 +141,7 @@ impl<'a> Leader<'a> {
     ) -> Result<Self, Error> {
         let inner = &scheduler.service.inner;
         let paths = &scheduler.paths;
+        let last_failure = inner.read(scheduler.failure_path.clone());
         let runs = inner.read(paths.runs.clone());
         // The schedule can do without the list, so its ACL must not stop the schedule.
         let runs = async {
@@ -153,6 +156,11 @@ impl<'a> Leader<'a> {
             runs,
         );
         let (last, notes, outcomes, attempts, runs) = reads.await?;
+        let last_failure = match last_failure.await {
+            // The schedule can do without this znode too.
+            Err(error) if error.op().is_some() => None,
+            read => read?,
+        };
 
         let leadership = guard.term().clone();
         // The schedule was deleted. `PlaceLost` is transient, and the next campaign creates it
@@ -217,6 +225,8 @@ impl<'a> Leader<'a> {
                 .as_ref()
                 .map(|(data, _)| AttemptCount::parse(data, has_latest_attempt)),
             has_latest_attempt,
+            last_failure: last_failure
+                .map_or_else(AttemptCount::default, |(data, _)| AttemptCount::parse(&data, true)),
             is_restored,
             created_zxid: stat.czxid,
             tenure_began_at: scheduler.service.now(),

@@ -36,12 +36,24 @@ pub(super) struct Refund<'a> {
 
 impl Leader<'_> {
     /// Returns the attempts at `due` so far, if there is a failure policy.
-    pub(super) fn attempts_so_far(&self, due: u64) -> Option<RunAttempt> {
+    pub(super) fn attempts_so_far(&mut self, due: u64) -> Option<RunAttempt> {
         let supervisor = self.scheduler.supervisor.clone()?;
         let is_at_most_once = self.scheduler.schedule.is_at_most_once;
         // The attempts of an at-most-once schedule are not stored, because each time has only one.
         let stored = if is_at_most_once { None } else { self.stored_attempts };
-        Some(RunAttempt { supervisor, count: stored.unwrap_or_default().of(due), is_at_most_once })
+        // An error of the times ends the call as soon as this due time has its outcome.
+        let next_due = self.scheduler.schedule.next(due).unwrap_or(Some(due));
+        let next_due_at = next_due.map_or(Duration::MAX, |next_due| {
+            let time_left = Duration::from_millis(next_due.saturating_sub(self.clock.now()));
+            self.scheduler.service.now().saturating_add(time_left)
+        });
+        Some(RunAttempt {
+            supervisor,
+            count: stored.unwrap_or_default().of(due),
+            is_at_most_once,
+            next_due_at,
+            failure_path: self.scheduler.failure_path.clone(),
+        })
     }
 
     /// Records an attempt at `due` before it starts, because its process may not survive it.
@@ -103,19 +115,19 @@ impl Leader<'_> {
         let Some(attempt_at) = self.inherited_attempt_at else { return };
         let due = self.stored_attempts.unwrap_or_default().due;
         let Some(attempt) = self.attempts_so_far(due) else { return };
-        // There is no delay before a first attempt, or if no further attempt follows.
-        if attempt.count.started == 0 || attempt.is_last() {
-            return;
-        }
-
         let elapsed = Duration::from_millis(self.clock.now().saturating_sub(attempt_at));
         let delay = attempt.supervisor.policy.delay(attempt.count.started);
         let until = self.scheduler.service.now().saturating_add(delay.saturating_sub(elapsed));
-        self.backoff = Some(AttemptBackoff { due, until, has_failed_here: false });
+        // There is no delay before a first attempt, or if no further attempt follows.
+        if attempt.count.started > 0 && !attempt.is_last(until, self.last_failure) {
+            self.backoff = Some(AttemptBackoff { due, until, has_failed_here: false });
+        }
     }
 
     /// Ends the fence of an attempt that has failed, and makes the next one wait for `delay`.
-    pub(super) fn back_off(&mut self, due: u64, delay: Duration) {
+    pub(super) fn back_off(&mut self, count: AttemptCount, delay: Duration) {
+        let due = count.due;
+        self.last_failure = count;
         let service = &self.scheduler.service;
         // Setting the leader's znode changes the mzxid that fences the failed attempt, so that its
         // late writes are refused.

@@ -79,7 +79,10 @@ impl Leader<'_> {
 
         let was_attempted = self.progress.outcomes.attempted.of(due).started > 0;
         let attempt = match self.attempts_so_far(due) {
-            Some(previous) if previous.count.started > 0 && previous.is_last() => {
+            Some(previous)
+                if previous.count.started > 0
+                    && previous.is_last(service.now(), self.last_failure) =>
+            {
                 // The last attempt has ended without an outcome, for example in a crash.
                 self.give_up(due).await?;
                 return Ok(true);
@@ -134,13 +137,13 @@ impl Leader<'_> {
             (AttemptEnd::Failed(failure), Some(attempt)) => {
                 // The job has ended, so only the policy determines the delay before a retry.
                 let least_delay = Duration::ZERO;
-                let delay = attempt.report(failure.cause(), least_delay);
+                let delay = attempt.report(failure.cause(), least_delay, self.guard.term());
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
-                } else if attempt.is_last() {
-                    self.give_up(due).await?;
+                } else if let Some(delay) = delay {
+                    self.back_off(attempt.count, delay);
                 } else {
-                    self.back_off(due, delay);
+                    self.give_up(due).await?;
                 }
                 Ok(true)
             }

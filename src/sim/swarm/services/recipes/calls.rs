@@ -4,12 +4,13 @@
 //! parent module lists.
 
 use std::{
+    convert::Infallible,
     panic::resume_unwind,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use futures_util::future::try_join;
+use futures_util::{FutureExt as _, future::try_join};
 use parking_lot::Mutex;
 
 use super::{
@@ -124,6 +125,8 @@ impl Call {
             self.work().await;
             Ok(())
         };
+        // The error of a call within the job is the result of this operation, and no failure.
+        let job = |term| job(term).map(Ok::<_, Infallible>);
         service.lead_with(path, value.clone(), job).await?
     }
 

@@ -120,11 +120,10 @@ async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
 
     let consume = move |partition, term: Term| async move {
         while !term.is_stopping() {
-            if let Err(error) = ingest_batch(&app, &settings, partition, &term).await {
-                return term.fail(error);
-            }
+            ingest_batch(&app, &settings, partition, &term).await?;
             sleep(Duration::from_millis(200)).await;
         }
+        Ok::<(), Error>(())
     };
     let partitioning = Partitioning::new(6).address(address);
     let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
