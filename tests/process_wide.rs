@@ -1,10 +1,6 @@
 //! Tests that need a process of their own: a global logger, a `fork`, and other programs.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "these members run in real time, and a failed setup fails the test"
-)]
+#![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
 use std::{
     sync::{Mutex, RwLock},

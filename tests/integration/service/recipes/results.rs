@@ -11,8 +11,10 @@ use testkit::log::Log;
 
 use crate::service::fixture::wait_until;
 
+type Call = fn(&Service, &str) -> Result<(), Error>;
+
 /// Each call whose job moves, with a job that fails.
-const CALLS: [fn(&Service, &str) -> Result<(), Error>; 6] = [
+const CALLS: [Call; 6] = [
     |service, path| service.lead(path, async |_| down()).wait(),
     |service, path| service.lead_blocking(path, |_| down()),
     |service, path| service.partitions(path, 1, async |_, _| down()).wait(),
