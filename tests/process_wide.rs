@@ -72,16 +72,19 @@ fn calls_in_the_child_of_a_fork_fail_and_leave_the_parent_alone() {
     services[1].put("/key", "old").wait().unwrap();
     let mut handles = services.each_ref().map(|service| {
         let watcher = service.client().watch(Filter::Node("/key".parse().unwrap()), None);
-        (watcher.wait().unwrap(), service.follow("/key").wait().unwrap())
+        let ids = service.ids("/ids", 100);
+        let lock = service.lock(format!("/lock-{}", ids.next().wait().unwrap()));
+        let claims = (ids, Some(lock.acquire().wait().unwrap()));
+        (watcher.wait().unwrap(), service.follow("/key").wait().unwrap(), claims)
     });
 
     // A thread may hold a lock at the moment of a fork, and the child then hangs. Idle threads
     // hold none, apart from microseconds in each tick.
-    let (_, followed) = &mut handles[0];
+    let (_, followed, _) = &mut handles[0];
     followed.get();
     assert_eq!(followed.next_timeout(Duration::from_millis(250)), None);
     let has_succeeded = in_child(|| {
-        for (service, (watcher, followed)) in services.iter().zip(&mut handles) {
+        for (service, (watcher, followed, (ids, held))) in services.iter().zip(&mut handles) {
             assert_eq!(service.put("/key", "child").wait(), Err(Error::Forked));
             assert_eq!(service.get("/key").try_take(), Some(Err(Error::Forked)));
             assert_eq!(service.update("/key", |_| "child").wait(), Err(Error::Forked));
@@ -89,6 +92,10 @@ fn calls_in_the_child_of_a_fork_fail_and_leave_the_parent_alone() {
             assert_eq!(service.with_lock_blocking("/lock", |_| ()), Err(Error::Forked));
             assert_eq!(watcher.next(), Some(Err(Error::Forked)));
             assert_eq!(followed.error(), Some(Error::Forked));
+            assert_eq!(ids.next().wait(), Err(Error::Forked));
+            let held = held.take().unwrap();
+            assert!(!held.term().is_held());
+            assert_eq!(held.release().wait(), Err(Error::Forked));
         }
         assert!(matches!(member.stop(), Err(MemberError::Forked)));
     });

@@ -11,3 +11,7 @@ edit "/^async fn run_mailer/,/^}/ {
     /fail_on_error/d
     /^        })$/d
 }" docs/jobs.md
+edit '/^async fn coordinate/,/^}/ {
+    s/|term| async move {/async |term| -> Result<(), Error> {/
+    s/^        \.await?$/        .await/
+}' docs/recipes.md

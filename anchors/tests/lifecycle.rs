@@ -6,12 +6,9 @@
 //!
 //! A task that fails causes no shutdown, because the process will restart and must remain a member.
 
-use std::{convert::Infallible, future::pending, io, sync::Arc, time::Duration};
+use std::{future::pending, io, sync::Arc, time::Duration};
 
-use quorate::{
-    Member,
-    service::{FailurePolicy, Schedule},
-};
+use quorate::{Member, service::Schedule};
 use quorate_anchors::{Lifecycle, RunError};
 use testkit::wait::{DEADLINE, NEVER};
 use tokio::{
@@ -103,7 +100,7 @@ async fn a_job_that_ignores_its_long_notice_does_not_delay_the_exit_after_a_fail
     let times = Schedule::every(Duration::from_secs(1)).notice(NEVER);
     lifecycle.spawn(member.schedule("/report", times, move |_, _| async move {
         events.send("running").unwrap();
-        pending().await
+        pending::<()>().await
     }));
     assert_eq!(received.recv().await, Some("running"));
     lifecycle.spawn(async { Err::<(), _>("no database") });

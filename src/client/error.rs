@@ -222,8 +222,9 @@ pub enum Error {
         /// The followed path.
         path: Path,
     },
-    /// A remote client cannot load a subtree, because its changes fill the connection. Follow a
-    /// smaller subtree, write less to it, or follow it on a member.
+    /// A remote client cannot load a subtree, because its changes fill the connection, or ACLs hide
+    /// further znodes during each load. Follow a smaller subtree, write less to it, or follow it on
+    /// a member.
     #[error(
         "cannot load {path}: it changes faster than the connection carries, or the connection \
          keeps breaking; follow a smaller subtree, write less to it, or follow it on a member"
@@ -236,7 +237,7 @@ pub enum Error {
     /// An ACL hides znodes that a [`Mirror`](crate::service::Mirror) has shown. They still exist,
     /// and keep their last values in the copy. Give the service `READ` on them again.
     #[error(
-        "an ACL hides {}, so the mirror keeps the last known data; check the password and the ACL",
+        "an ACL hides {}, so the copy keeps the last known data; check the password and the ACL",
         first_of(paths)
     )]
     #[non_exhaustive]

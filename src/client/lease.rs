@@ -87,8 +87,9 @@ impl LeaseState {
     /// This is a safety rule. The caller has read `until` before this reads the clock, so a delay
     /// between the two readings can only make the result more conservative.
     pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
-        // A stopped host sends no keep-alives, and would not report the end of the lease.
-        if client.is_stopped() {
+        // A stopped host sends no keep-alives, and would not report the end of the lease. After a
+        // `fork`, the lease is the parent's.
+        if client.is_stopped() || client.is_forked() {
             Self::Lost
         } else if client.now() < until || Mutant::HeldPastLease.active() {
             Self::Held { until }

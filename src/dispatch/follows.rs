@@ -86,6 +86,8 @@ struct Group {
     /// Set if the znodes have changed too fast for a load since the group was last in sync. It is
     /// the earliest time for the next attempt.
     outpaced_until: Option<Duration>,
+    /// The number of snapshots since the handles were last up to date.
+    loads_while_behind: u32,
     access: GroupAccess,
 }
 
@@ -275,7 +277,7 @@ impl Follows {
     ) {
         self.forget_watch(id);
         self.arm(id, endpoint, routes);
-        if let Some(group) = self.groups.get(&id) {
+        if let Some(group) = self.groups.get_mut(&id) {
             group.publish_lag();
         }
     }
@@ -365,6 +367,7 @@ impl Follows {
             is_in_sync: false,
             is_reloading: false,
             outpaced_until: None,
+            loads_while_behind: 0,
         };
         self.groups.insert(id, group);
     }

@@ -66,8 +66,8 @@ use crate::{
 /// ```
 ///
 /// Znodes that the service could never read appear as absent. One that has become unreadable keeps
-/// its last value until it is readable again, or until about 5 s after its deletion. While the
-/// followed path itself is unreadable, [`error`](Self::error) and a warning in the log say so.
+/// its last value until it is readable again, or until about 5 s after its deletion.
+/// [`error`](Self::error) says so meanwhile, as it does while the followed path is unreadable.
 ///
 /// A follower causes no work while the tree does not change, unless it keeps unreadable znodes.
 pub struct Followed<T> {
@@ -287,7 +287,8 @@ impl<T> Followed<T> {
 
     /// Returns the reason why [`latest`](Self::latest) may be empty or outdated:
     ///
-    /// - An ACL denies reading the followed path, as after a wrong password.
+    /// - An ACL denies reading the followed path, as after a wrong password, or has
+    ///   [hidden](Error::Hidden) znodes of the copy.
     /// - The member has had no leader for some seconds, or the remote client finds no member.
     /// - The copy [is being loaded again](Error::Behind), or [cannot be](Error::ChangesTooFast).
     /// - The member has no room for its watch, or has stopped.
@@ -296,7 +297,7 @@ impl<T> Followed<T> {
     ///
     /// A denial that exists at the start is reported from the first value on, and a later one as
     /// promptly as a change of the data. It does not complete [`changed`](Self::changed).
-    /// Unreadable znodes below a readable path are no error.
+    /// Znodes below a readable path that were never readable are no error.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -307,10 +308,7 @@ impl<T> Followed<T> {
     /// # Ok(()) }
     /// ```
     pub fn error(&self) -> Option<Error> {
-        self.host_error().or_else(|| {
-            let is_checking = self.apply_changes().0.reader.is_checking();
-            is_checking.then(|| Error::Behind { path: self.source.cell.path.clone() })
-        })
+        self.host_error().or_else(|| self.apply_changes().0.reader.error(&self.source.cell.path))
     }
 
     /// Returns the newest value without waiting, and marks it as seen.

@@ -116,6 +116,9 @@ impl HeldLock {
     pub fn release(self) -> Completion<()> {
         let Self { job, mut call } = self;
         let term = job.term().clone();
+        if term.client().is_forked() {
+            return Completion::ready(Err(Error::Forked));
+        }
         // `None` tells `conclude` that the holder was interrupted. A lease can be renewed after it
         // has run out, so an earlier loss counts even if the term is held now.
         let output = if term.is_held() && term.loss().is_none() { Some(()) } else { None };

@@ -56,9 +56,12 @@ use crate::{
 ///
 /// # ACLs
 ///
-/// A znode that the service could never read counts as absent. One that becomes unreadable is not
-/// reported as deleted: `changed` returns [`Error::Hidden`] once, within about 5 s, and the znode
-/// keeps its last value. The batches go on, and report it when it is readable again or deleted.
+/// A znode that becomes unreadable is not reported as deleted: `changed` returns [`Error::Hidden`]
+/// once, within about 5 s, and the znode keeps its last value. The batches go on, and report it
+/// when it is readable again or deleted.
+///
+/// A znode that this mirror could never read is missing from it, also if it has taken the path of
+/// a deleted one. [`Service::get`] tells such a znode from an absent one, because it is denied.
 ///
 /// If the root of the subtree is unreadable, `changed` returns the denial once, and the batches
 /// wait for the permission.
@@ -71,7 +74,8 @@ pub struct Mirror {
     /// The changes that were taken from the follower, and are in no batch yet.
     unreported: Unreported,
     has_had_batch: bool,
-    has_reported_denial: bool,
+    /// The lasting reason for a lack of batches, which a call has already returned.
+    reported_obstacle: Option<Error>,
     /// Whether the iterator or stream has returned the error that is its last item.
     has_ended: bool,
     subscription: Subscription,
@@ -155,7 +159,7 @@ impl Service {
                     reader: Reader::default(),
                     unreported: Unreported::default(),
                     has_had_batch: false,
-                    has_reported_denial: false,
+                    reported_obstacle: None,
                     has_ended: false,
                     subscription: Subscription::default(),
                 })
@@ -171,8 +175,9 @@ impl Mirror {
     ///
     /// # Errors
     ///
-    /// Fails once if [an ACL hides](#acls) znodes of the copy or its root; the next call waits
-    /// again. Fails with [`Error::Closed`] once the member or the remote client has stopped.
+    /// Fails once if [an ACL hides](#acls) znodes of the copy or its root, or if the subtree
+    /// [changes too fast](Error::ChangesTooFast) to be loaded again; the next call waits again.
+    /// Fails with [`Error::Closed`] once the member or the remote client has stopped.
     pub fn changed(&mut self) -> impl Future<Output = Result<Batch, Error>> + '_ {
         poll_fn(|cx| self.poll_batch(cx))
     }
@@ -202,13 +207,7 @@ impl Mirror {
     /// Returns the reason why no batches arrive, as [`Followed::error`] does, or [`Error::Hidden`]
     /// while the copy keeps znodes that an ACL hides.
     pub fn error(&self) -> Option<Error> {
-        self.followed.host_error().or_else(|| {
-            if self.reader.is_checking() {
-                return Some(Error::Behind { path: self.followed.parts().0.path.clone() });
-            }
-            let paths = Vec::from_iter(self.reader.hidden().iter().cloned());
-            (!paths.is_empty()).then_some(Error::Hidden { paths })
-        })
+        self.followed.host_error().or_else(|| self.reader.error(&self.followed.parts().0.path))
     }
 
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch, Error>> {
@@ -218,10 +217,11 @@ impl Mirror {
         self.subscription.add(&cell.changed);
         // The end is read before the version, so that a last change in between is still reported.
         let ended = self.followed.ended();
-        let denial = cell.denial().filter(is_denied);
-        let was_reported = mem::replace(&mut self.has_reported_denial, denial.is_some());
-        if let (Some(denial), false) = (denial, was_reported) {
-            return Poll::Ready(Err(denial));
+        let is_too_fast = |lag: &Error| matches!(lag, Error::ChangesTooFast { .. });
+        let obstacle = cell.denial().filter(is_denied).or_else(|| cell.lag().filter(is_too_fast));
+        let reported = mem::replace(&mut self.reported_obstacle, obstacle.clone());
+        if let Some(error) = obstacle.filter(|error| Some(error) != reported.as_ref()) {
+            return Poll::Ready(Err(error));
         }
 
         while cell.lag().is_none() {

@@ -51,7 +51,7 @@ impl LoopThread {
     }
 
     /// Returns whether this process is the child of a `fork`, and so lacks those threads. That
-    /// takes a system call, so ask only before a wait.
+    /// takes a system call, so ask only before a wait, or before a use of the parent's claims.
     pub(crate) fn is_forked(&self) -> bool {
         self.creator.get().is_some_and(|creator| creator.is_forked())
     }

@@ -49,7 +49,8 @@ impl Follows {
 
         // The member says nothing of the znodes below a path while that is unreadable.
         let ends_denial = group.access.denial.is_some() && cell.scope != Scope::Value;
-        let is_inexact = access == Access::Shrunk && cell.scope == Scope::Mirror;
+        // Only a reload tells the application which znodes are hidden.
+        let is_inexact = access == Access::Shrunk && cell.is_of_application;
         if access == Access::Outdated || ends_denial || is_inexact {
             self.set_outdated(id, now);
         }
@@ -60,7 +61,8 @@ impl Follows {
     fn set_outdated(&mut self, id: u64, now: Duration) {
         // A mirror records nothing until the reload, so no other group may take its position.
         self.stop_merging(id);
-        let access = &mut self.groups.get_mut(&id).expect("the caller has found it").access;
+        let group = self.groups.get_mut(&id).expect("the caller has found it");
+        let access = &mut group.access;
         if access.reload_deadline.is_some() {
             return;
         }
@@ -69,7 +71,7 @@ impl Follows {
         access.reload_deadline = Some(deadline);
         access.next_reload_from = at.saturating_add(RELOAD_INTERVAL);
         self.reloads.entry(id).or_insert(at);
-        self.groups[&id].publish_lag();
+        group.publish_lag();
     }
 
     /// Reports that the member has no room for the watch of the group `id`, until a member has

@@ -87,25 +87,30 @@ impl Follows {
         group.feed = Some(feed);
         group.access.reload_deadline = None;
         group.is_reloading = false;
+        group.loads_while_behind = group.loads_while_behind.saturating_add(1);
         group.publish_lag();
     }
 }
 
 impl Group {
     /// Tells the application's handles whether their copies may lack acknowledged writes.
-    pub(super) fn publish_lag(&self) {
+    pub(super) fn publish_lag(&mut self) {
         let cell = self.any_cell();
         // A recipe guards its writes, and must not wait for a reload to see the other changes.
         if !cell.is_of_application {
             return;
         }
         let path = cell.path.clone();
-        let lag = if self.outpaced_until.is_some() {
+        let is_behind =
+            !self.is_in_sync || self.access.reload_deadline.is_some() || self.is_paused();
+        if !is_behind || self.access.denial.is_some() {
+            self.loads_while_behind = 0;
+        }
+        // A change of an ACL during each load can keep a copy behind for ever.
+        let lag = if self.outpaced_until.is_some() || self.loads_while_behind > FUTILE_LOADS_MAX {
             Some(Error::ChangesTooFast { path })
-        } else if !self.is_in_sync || self.access.reload_deadline.is_some() || self.is_paused() {
-            Some(Error::Behind { path })
         } else {
-            None
+            is_behind.then_some(Error::Behind { path })
         };
         for cell in self.cells.values() {
             cell.set_lag(lag.clone());
@@ -115,3 +120,5 @@ impl Group {
 
 /// The number of znodes that the host copies for unread snapshots in one tick.
 const COPIED_PER_TICK: usize = 8_192;
+/// The number of loads after which a copy may still be behind, before that becomes an error.
+const FUTILE_LOADS_MAX: u32 = 2;

@@ -24,6 +24,8 @@ pub(super) struct Follower {
     pub(super) is_behind: bool,
     /// The number of connections that have ended during a transfer since the last complete one.
     broken_transfers: u32,
+    /// The size of the changes that have arrived since the last chunk.
+    bytes_since_chunk: usize,
 }
 
 /// The progress of loading a follower's znodes.
@@ -54,7 +56,13 @@ pub(super) struct Transfer {
 
 impl Follower {
     pub(super) fn new() -> Self {
-        Self { stage: LoadStage::Wanted, floor: Zxid::ZERO, is_behind: true, broken_transfers: 0 }
+        Self {
+            stage: LoadStage::Wanted,
+            floor: Zxid::ZERO,
+            is_behind: true,
+            broken_transfers: 0,
+            bytes_since_chunk: 0,
+        }
     }
 
     pub(super) fn needs_content(&self) -> bool {
@@ -106,6 +114,7 @@ impl Link {
             watch.base = Base::of_content(zxid, &nodes);
         }
         let Some(follower) = &mut watch.follower else { return };
+        follower.bytes_since_chunk = 0;
         let stage = mem::replace(&mut follower.stage, LoadStage::CatchingUp);
         let mut transfer = match stage {
             LoadStage::Transferring(transfer) => transfer,
@@ -143,9 +152,18 @@ impl Link {
             _ => return Some(what),
         };
         let follower = self.watches.get_mut(&number).and_then(|watch| watch.follower.as_mut());
-        let Some(Follower { stage: LoadStage::Transferring(transfer), .. }) = follower else {
+        let (Some(follower), Some(&progress_at)) = (follower, self.arming_watches.get(&number))
+        else {
             return Some(what);
         };
+        // Responses queue behind the same changes, so the load ends before their calls time out.
+        follower.bytes_since_chunk += bytes;
+        let is_late = self.now.saturating_sub(progress_at) > self.options.request_timeout / 4;
+        if is_late && follower.bytes_since_chunk > BYTES_BETWEEN_CHUNKS_MAX {
+            self.give_up_load(number);
+            return None;
+        }
+        let LoadStage::Transferring(transfer) = &mut follower.stage else { return Some(what) };
         transfer.later.push(what);
         transfer.later_bytes += bytes + ENTRY_BYTES;
         if transfer.later_bytes > transfer.znode_bytes + LATER_BYTES_MAX {
@@ -236,5 +254,8 @@ const JITTER: Duration = Duration::from_millis(25);
 const ENTRY_BYTES: usize = 128;
 /// The most by which the changes during a transfer may exceed its znodes.
 const LATER_BYTES_MAX: usize = 64 << 20;
+/// The changes that may come before a late chunk. They are four chunks' worth, so a subtree's
+/// changes may take four fifths of a slow link.
+const BYTES_BETWEEN_CHUNKS_MAX: usize = 1 << 20;
 /// The number of connections that may end during the transfers of one load.
 const BROKEN_TRANSFERS_MAX: u32 = 3;

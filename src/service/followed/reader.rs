@@ -98,9 +98,13 @@ impl Reader {
         !self.unchecked.is_empty()
     }
 
-    /// Returns the znodes that the copy keeps because an ACL hides them.
-    pub(in crate::service) fn hidden(&self) -> &BTreeSet<Path> {
-        &self.hidden
+    /// Returns the reason why the copy at `path` may differ from the tree, if it keeps znodes.
+    pub(in crate::service) fn error(&self, path: &Path) -> Option<Error> {
+        if self.is_checking() {
+            return Some(Error::Behind { path: path.clone() });
+        }
+        let paths = Vec::from_iter(self.hidden.iter().cloned());
+        (!paths.is_empty()).then_some(Error::Hidden { paths })
     }
 
     /// Returns the znodes of `snapshot`, and those of `copy` that it may lack because of an ACL.

@@ -125,6 +125,10 @@ impl Ids {
     pub fn next(&self) -> Operation<'static, u64> {
         let ids = self.clone();
         Operation::new(&self.service.client, async move {
+            // The parent has the same block.
+            if ids.service.client.is_forked() {
+                return Err(Error::Forked);
+            }
             loop {
                 let reserving = {
                     let mut state = ids.state.lock();

@@ -168,7 +168,7 @@ impl Term {
 
     /// Returns whether the job may continue. If so, no other instance holds the lock now.
     ///
-    /// This only reads the local clock, and never waits. Once it has returned `false`, the job
+    /// This reads only local state, and never waits. Once it has returned `false`, the job
     /// counts as interrupted, even if the lease is renewed before the job returns.
     #[doc(alias = "hasLeadership", alias = "is_leader")]
     pub fn is_held(&self) -> bool {

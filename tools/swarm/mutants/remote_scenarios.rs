@@ -70,17 +70,19 @@ pub(super) fn load_beside_writes(seed: u64) -> Result<(), String> {
     for number in 0..40 {
         world.finish("write", writer.put(format!("/tree/{number}"), vec![1; 250_000]))?;
     }
-    // Each step replaces a quarter of the history.
+    // Each step replaces the whole history.
     let write_and_step = |world: &mut World| {
         drop(writer.put("/tree/counter", ""));
-        drop(writer.put("/elsewhere", vec![2; 1_000_000]));
+        for _ in 0..5 {
+            drop(writer.put("/elsewhere", vec![2; 1_000_000]));
+        }
         world.run_for(4 * LATENCY_MAX);
     };
 
     world.reachable = Some(member);
     let service = Service::new(world.client.client());
     let mut loading = service.follow_tree("/tree");
-    for _ in 0..100 {
+    for _ in 0..30 {
         if !loading.is_done() {
             write_and_step(&mut world);
         }
@@ -90,7 +92,7 @@ pub(super) fn load_beside_writes(seed: u64) -> Result<(), String> {
     world.finish("open a session", service.put("/tree/own", "old"))?;
 
     world.reachable = None;
-    for _ in 0..20 {
+    for _ in 0..4 {
         write_and_step(&mut world);
     }
     world.reachable = Some(leader);

@@ -216,13 +216,59 @@ fn a_subtree_that_changes_faster_than_the_link_carries_is_an_error() {
         fleet.wait(writer.put(format!("/t/{number}"), vec![1; 100_000])).unwrap();
     }
     let call = fleet.spawn(fleet.service(remote).mirror(ROOT));
+    let mut reads = Vec::new();
     for _ in 0..600 {
         if !call.is_finished() {
             drop(writer.put("/t/0", vec![2; 400_000]));
             fleet.run_for(100 * MS);
+            reads.push(fleet.spawn(fleet.service(remote).get("/other")));
         }
     }
+    fleet.run_for(20 * SECOND);
+    assert!(reads.into_iter().all(|read| read.take() == Ok(None)), "other calls have timed out");
     assert_eq!(call.take().unwrap_err(), Error::ChangesTooFast { path: path(ROOT) });
+}
+
+#[test]
+fn a_reload_that_is_always_outdated_by_an_acl_is_an_error_once() {
+    let mut fleet = Fleet::of(Cluster::builder().nodes(1).bandwidth(10_000_000));
+    let remote = add_remote_client(&mut fleet);
+    let admin = fleet.client(0).with_identities(Identities::superuser());
+    let znode = |number: usize| path(&format!("/t/{number}"));
+    for number in 0..100 {
+        fleet.wait(fleet.service(0).put(znode(number), vec![1; 30_000])).unwrap();
+    }
+    let mut mirror = fleet.wait(fleet.service(remote).mirror(ROOT)).unwrap();
+    next(&mut fleet, &mut mirror).unwrap();
+    let mut results = Vec::new();
+    for number in 0..60 {
+        fleet.wait(admin.set_acl(&znode(number), everyone(Rights::WRITE), None)).unwrap();
+        fleet.run_for(SECOND / 2);
+        results.extend(mirror.next_timeout(Duration::ZERO));
+    }
+    assert_eq!(results, [Err(Error::ChangesTooFast { path: path(ROOT) })]);
+
+    fleet.run_for(15 * SECOND);
+    let hidden = next(&mut fleet, &mut mirror);
+    assert!(matches!(&hidden, Err(Error::Hidden { paths }) if paths.len() == 60), "{hidden:?}");
+}
+
+#[test]
+fn a_followed_tree_that_lacks_its_own_write_to_a_hidden_znode_names_it() {
+    let mut fleet = sole_member();
+    let remote = add_remote_client(&mut fleet);
+    for machine in [0, remote] {
+        let service = fleet.service(machine);
+        let znode = path(&format!("/t/{machine}"));
+        fleet.wait(service.put(&znode, "old")).unwrap();
+        let tree = fleet.wait(service.follow_tree(ROOT)).unwrap();
+        tree.get();
+        fleet.wait(service.client().set_acl(&znode, everyone(Rights::WRITE), None)).unwrap();
+        fleet.wait(service.put(&znode, "new")).unwrap();
+        let hidden = Some(Error::Hidden { paths: vec![znode.clone()] });
+        fleet.expect(Duration::ZERO..=6 * SECOND, || Some(tree.error().unwrap()) == hidden);
+        assert_eq!(tree.latest()[&znode], "old");
+    }
 }
 
 #[test]
@@ -252,8 +298,8 @@ fn a_hidden_znode_stays_until_it_is_deleted_and_only_the_mirror_that_has_shown_i
         assert_eq!(next(&mut fleet, &mut mirror), Err(error.clone()));
         assert_eq!(next(&mut fleet, &mut mirror), Ok(vec![gone.clone()]));
         assert_eq!(mirror.znodes()[&hidden].data, "value");
-        assert_eq!(mirror.error(), Some(error));
-        fleet.until(|| followed.error().is_none());
+        assert_eq!(mirror.error(), Some(error.clone()));
+        fleet.until(|| followed.error().as_ref() == Some(&error));
         assert!(followed.latest().keys().eq([&root, &hidden]));
 
         let mut later = fleet.wait(service.mirror(&root)).unwrap();
