@@ -37,11 +37,7 @@ async fn instance(listen: &str, data: &str, founders: &str, founds: bool) -> Res
     }
     let jobs = &member.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
     // Every instance makes this call, and one of them at a time runs the job.
-    let job = |term: Term| async move {
-        if let Err(error) = take_orders(jobs, &term).await {
-            term.fail(error);
-        }
-    };
+    let job = |term: Term| async move { take_orders(jobs, &term).await };
     Ok(jobs.lead("/leader", job).await?)
 }
 

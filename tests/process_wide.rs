@@ -95,6 +95,7 @@ fn calls_in_the_child_of_a_fork_fail_and_leave_the_parent_alone() {
             assert_eq!(ids.next().wait(), Err(Error::Forked));
             let held = held.take().unwrap();
             assert!(!held.term().is_held());
+            assert_eq!(held.term().put("/key", "child").wait(), Err(Error::Forked));
             assert_eq!(held.release().wait(), Err(Error::Forked));
         }
         assert!(matches!(member.stop(), Err(MemberError::Forked)));

@@ -24,11 +24,7 @@ pub async fn run(client: Client, report: impl Fn(&str, u64)) -> Result<(), BoxEr
         }
     };
     let jobs = service.with_failure_policy(FailurePolicy::restart(|why| eprintln!("{why}")));
-    let job = async |term: Term| {
-        if let Err(error) = count(&service, &term, &report).await {
-            term.fail(error);
-        }
-    };
+    let job = async |term: Term| count(&service, &term, &report).await;
     tokio::select! {
         biased; // so that a simulation repeats exactly
         result = follow => result,

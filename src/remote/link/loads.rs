@@ -198,6 +198,8 @@ impl Link {
     pub(super) fn give_up_load(&mut self, number: u64) {
         self.end_watch(WatchId(number));
         self.link_events.push_back(LinkEvent::ChangesTooFast(WatchId(number)));
+        // Only a new connection is free of the changes that the member has already queued.
+        self.leave("the changes of a followed path have filled the connection");
     }
 
     /// Reports the content of a transfer, and then the changes since.

@@ -66,7 +66,7 @@ use crate::{
 ///         // The cluster refuses this once another instance leads.
 ///         term.put("/owner", "me").await
 ///     })
-///     .await??;
+///     .await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -336,6 +336,7 @@ impl Term {
             self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
         match self.0.service.upgrade() {
             Some(service) if !is_lost => Ok(service),
+            _ if self.client().is_forked() => Err(Error::Forked),
             // Report the same cause as the cluster does when a fence fails.
             Some(_) | None => {
                 let cause =

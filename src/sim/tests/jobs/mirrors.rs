@@ -224,8 +224,9 @@ fn a_subtree_that_changes_faster_than_the_link_carries_is_an_error() {
             reads.push(fleet.spawn(fleet.service(remote).get("/other")));
         }
     }
-    fleet.run_for(20 * SECOND);
-    assert!(reads.into_iter().all(|read| read.take() == Ok(None)), "other calls have timed out");
+    fleet.run_for(2 * SECOND);
+    assert!(reads.iter().all(|read| read.is_finished()), "other calls wait behind the changes");
+    assert!(reads.into_iter().all(|read| read.take() == Ok(None)));
     assert_eq!(call.take().unwrap_err(), Error::ChangesTooFast { path: path(ROOT) });
 }
 
