@@ -401,6 +401,14 @@ mod tests {
         Command::from_proto(proto).ok()
     }
 
+    #[test]
+    fn the_set_of_a_recipe_is_left_to_the_codec_that_keeps_its_mark() {
+        let set = Op::Set { path: Path::root(), data: Bytes::new(), version: None };
+        let command = generated(&proto_of(Txn::new(set).for_recipe(), [1; 4])).unwrap();
+        assert!(matches!(&command, Command::SessionTxn { txn, .. } if txn.has_sets_of_recipe()));
+        assert_eq!(encode(&command, &mut BytesMut::new()), None);
+    }
+
     /// Like `proto_of`, for a transaction of `op` and `guards`.
     fn proto(op: Op, guards: &[Guard], numbers: [u64; 4]) -> Bytes {
         let txn = guards.iter().fold(Txn::new(op), |txn, guard| txn.guard(guard.clone()));

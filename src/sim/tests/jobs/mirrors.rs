@@ -307,6 +307,8 @@ fn a_hidden_znode_stays_until_it_is_deleted_and_only_the_mirror_that_has_shown_i
         assert_eq!(next(&mut fleet, &mut later), Ok(vec![root.clone()]));
         assert_eq!(later.error(), None);
 
+        // Several checks find that the znode still exists.
+        fleet.run_for(12 * SECOND);
         fleet.wait(admin.delete(&hidden, None)).unwrap();
         assert_eq!(next(&mut fleet, &mut mirror), Ok(vec![hidden.clone()]));
         assert_eq!(mirror.error(), None);
@@ -433,6 +435,36 @@ fn the_host_copies_the_subtree_of_an_unread_mirror_in_steps() {
     assert_eq!(next(&mut fleet, &mut mirror).unwrap().len(), 1_001);
     assert_eq!(mirror.znodes()["/t/998"].data, "old");
     assert_eq!(mirror.znodes()["/t/999"].data, "new");
+}
+
+#[test]
+fn mirrors_that_share_an_unfinished_snapshot_each_get_all_of_it() {
+    let mut fleet = sole_member();
+    let service = fleet.service(0);
+    let znode = |number: usize| path(&format!("/t/{number}"));
+    for start in (0..9_000).step_by(1_000) {
+        let puts = (start..start + 1_000).map(|n| Op::Put { path: znode(n), data: "".into() });
+        fleet.wait(service.txn(Txn::all(puts))).unwrap();
+    }
+    let mut mirrors = [(); 2].map(|()| fleet.wait(service.mirror(ROOT)).unwrap());
+    // These writes merge the watches.
+    for _ in 0..2 {
+        fleet.wait(service.put("/t/1", "1")).unwrap();
+    }
+    for mirror in &mut mirrors {
+        assert_eq!(next(&mut fleet, mirror).unwrap().len(), 9_001);
+    }
+
+    let set_acl = |acl| service.client().set_acl(&znode(0), acl, None);
+    fleet.wait(set_acl(everyone(Rights::ADMIN))).unwrap();
+    for mirror in &mut mirrors {
+        assert_eq!(next(&mut fleet, mirror), Err(Error::Hidden { paths: vec![znode(0)] }));
+    }
+    fleet.wait(set_acl(Acl::open())).unwrap();
+    for mirror in &mut mirrors {
+        assert_eq!(next(&mut fleet, mirror), Ok(vec![znode(0)]));
+        assert_eq!(mirror.error(), None);
+    }
 }
 
 #[test]
