@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use super::{RecoveryWait, StoredPosition};
 use crate::{
     id::{Lineage, Zxid},
-    path::Path,
     time::Downtime,
 };
 
@@ -31,7 +30,7 @@ pub(crate) struct AnchoredStart {
 #[cfg(feature = "tcp")]
 impl super::ConfigBuilder {
     /// Refuses the application's data outside `subtrees`.
-    pub(crate) fn rebuildable(mut self, subtrees: Arc<[Path]>) -> Self {
+    pub(crate) fn rebuildable(mut self, subtrees: Arc<[crate::Path]>) -> Self {
         self.config.rebuildable = Some(subtrees);
         self
     }

@@ -109,7 +109,7 @@ impl Waiting {
                  check that all founders can reach each other and accept each other's secret or \
                  certificates. {}",
                 name(ids),
-                crate::node::bootstrap_check::HOW_TO_ASK
+                crate::node::admission::bootstrap_check::HOW_TO_ASK
             ),
             Self::OtherBootstrap(id) => write!(
                 f,
