@@ -10,7 +10,7 @@
 #![cfg(feature = "sim")]
 
 use peak_alloc::PeakAlloc;
-use quorate::fuzz::{READERS, Reader, Reading};
+use quorate::internal::fuzz::{READERS, Reader, Reading};
 use testkit::{length, random::XorShift};
 
 #[global_allocator]

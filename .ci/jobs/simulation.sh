@@ -68,7 +68,7 @@ storage_faults() {
 # Checks that the simulator detects every mutant.
 mutants() {
     RUSTFLAGS="--cfg quorate_mutants" CARGO_TARGET_DIR=$output/mutants \
-        cargo run --profile checked --package quorate --features sim --example swarm -- --mutants
+        cargo run --profile checked --package quorate --all-features --example swarm -- --mutants
 }
 
 # Checks the model of the anchor's protocols, and its mutants (tools/model/README.md).
@@ -92,10 +92,10 @@ fuzz_smoke() {
     local listed expected target found
     listed=$(cargo +nightly fuzz list | sort)
     # The rows of `TARGETS`, without those that only tests compile.
-    expected=$(sed -nE '/#\[cfg\(all\(test,/{n;d}; s/^ +target\("(\w+)".*/\1/p' src/fuzz/mod.rs | sort)
+    expected=$(sed -nE '/#\[cfg\(all\(test,/{n;d}; s/^ +target\("(\w+)".*/\1/p' fuzz/harness/mod.rs | sort)
     if [ -z "$listed" ] || [ "$listed" != "$expected" ]; then
         echo "fuzz/Cargo.toml has the targets: ${listed//$'\n'/ }" >&2
-        echo "src/fuzz/mod.rs has the targets: ${expected//$'\n'/ }" >&2
+        echo "fuzz/harness/mod.rs has the targets: ${expected//$'\n'/ }" >&2
         return 1
     fi
     for target in $listed; do

@@ -6,7 +6,7 @@
 use std::{fs, io, path::Path};
 
 fn main() -> io::Result<()> {
-    for target in quorate::fuzz::TARGETS {
+    for target in quorate::internal::fuzz::TARGETS {
         let folder = Path::new("corpus").join(target.name);
         fs::create_dir_all(&folder)?;
         for (number, seed) in (target.seeds)().into_iter().enumerate() {

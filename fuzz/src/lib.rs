@@ -2,7 +2,7 @@
 //! all of it.
 
 use peak_alloc::PeakAlloc;
-use quorate::fuzz::{READERS, TARGETS};
+use quorate::internal::fuzz::{READERS, TARGETS};
 
 #[global_allocator]
 static ALLOCATED: PeakAlloc = PeakAlloc;

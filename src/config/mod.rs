@@ -437,7 +437,7 @@ impl ConfigBuilder {
 
     /// Replaces the amounts of log to keep in memory and between snapshots, which
     /// [`limits`](Self::limits) has derived.
-    #[cfg(any(test, feature = "sim"))]
+    #[cfg(any(test, quorate_dev))]
     pub(crate) fn retention(mut self, retention: Retention) -> Self {
         self.config.retention = retention;
         self
@@ -580,7 +580,7 @@ impl ConfigBuilder {
     }
 
     /// Makes a simulated member announce an earlier release, whose rules then stay in force.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn release(mut self, release: Release) -> Self {
         self.config.release = release;
         self

@@ -308,13 +308,13 @@ impl View {
     }
 
     /// Returns whether the lease was ever granted, even if it has since ended.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn has_begun(&self, lease: LeaseId) -> bool {
         lease.as_u64() < self.sessions.next_id()
     }
 
     /// Returns the replicated clock.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn clock(&self) -> std::time::Duration {
         std::time::Duration::from_micros(self.clock_us)
     }

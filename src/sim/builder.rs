@@ -52,7 +52,7 @@ pub enum MachineKind {
     /// A [self-healing](crate::driver::HostBuilder::self_healing) host on the application's loop.
     HealingHost,
     /// A [`Member`](crate::Member).
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Member,
 }
 
@@ -61,7 +61,7 @@ impl MachineKind {
     pub const ALL: &'static [Self] = &[
         Self::Host,
         Self::HealingHost,
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         Self::Member,
     ];
 }

@@ -13,8 +13,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-#[cfg(feature = "tcp")]
-use crate::sim::names::Names;
+#[cfg(quorate_dev)]
+use crate::sim::{clients::Streams, names::Names};
 use crate::{
     config::{Config, ConfigBuilder},
     id::{NodeId, Zxid},
@@ -23,15 +23,15 @@ use crate::{
         Application, Builder, Deed, FaultEvent, FaultId, FaultKind, Plan, Rng, Strengths,
         Violation,
         builder::{Invariant, MachineKind},
-        check::Histories,
         churn::Operator,
-        clients::{ClientKind, Outside, Streams, worker_address},
+        clients::{ClientKind, Outside, worker_address},
         disk::Disk,
         faults::Schedule,
         inject::Undo,
         learners::Learners,
         load::Load,
         machine::{Machine, Setup, State},
+        member_checks::Histories,
         network::Network,
         packet::{Packet, Payload},
         rng::mix,
@@ -73,9 +73,10 @@ pub struct Cluster {
     pub(super) homes: BTreeMap<NodeId, NodeId>,
     pub(super) network: Network,
     /// The DNS names and IP addresses by which `Member`s find each other.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) names: Names,
     /// The connections of ZooKeeper clients, if the run has any.
+    #[cfg(quorate_dev)]
     pub(super) zookeeper: Option<Streams>,
     /// The probability in parts per million that a remote client's connection breaks, for each
     /// frame that it sends.
@@ -157,8 +158,9 @@ impl Cluster {
             client_machines: ClientKind::Worker,
             homes: BTreeMap::new(),
             network: Network::new(Rng::stream(seed, NETWORK), builder.links),
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             names: Names::new(Rng::stream(seed, NAMES)),
+            #[cfg(quorate_dev)]
             zookeeper: None,
             break_ppm: if breaks_connections { BREAK_PPM } else { 0 },
             has_costs: builder.has_costs,
@@ -202,7 +204,7 @@ impl Cluster {
         let setup = match self.kind {
             MachineKind::Host => Setup::Host,
             MachineKind::HealingHost => Setup::HealingHost { uses_store: false },
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             MachineKind::Member => {
                 let ip = self.names.unused_ip();
                 let mut settings =
@@ -270,6 +272,7 @@ impl Cluster {
             self.operator_at(),
             self.learners.as_ref().map(|learners| learners.next_at),
             self.load.as_ref().map(|load| load.next_at),
+            #[cfg(quorate_dev)]
             self.zookeeper.as_ref().and_then(|streams| streams.next_at(&self.machines)),
         ];
         let next = machines.chain(others.into_iter().flatten()).min();
@@ -293,6 +296,7 @@ impl Cluster {
         }
         (0..self.machines.len()).try_for_each(|at| self.run_machine(at))?;
         (0..self.machines.len()).try_for_each(|at| self.run_outside(at))?;
+        #[cfg(quorate_dev)]
         self.run_zookeeper();
         self.check_invariants()
     }
@@ -337,7 +341,7 @@ impl Cluster {
         if let Payload::Frame { message, .. } = &payload {
             self.record(&[crc32c::crc32c(&message.bytes).into()]);
         }
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if let Payload::Probe(step) = payload {
             return self.deliver_probe(link, step);
         }
@@ -433,7 +437,7 @@ impl std::fmt::Debug for Cluster {
 const WORLD: u64 = 3 << 32;
 const NETWORK: u64 = 4 << 32;
 const LEARNERS: u64 = 0x55 << 32;
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
 const NAMES: u64 = 0x57 << 32;
 /// The default of `Cluster::poll_interval`.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

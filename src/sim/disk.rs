@@ -61,7 +61,7 @@ struct Control {
     time_per_byte: Duration,
     /// The time spent on operations in this turn.
     busy: Duration,
-    #[cfg(all(test, feature = "tcp"))]
+    #[cfg(all(test, quorate_dev))]
     syncs: u64,
 }
 
@@ -298,7 +298,7 @@ impl Disk {
         }
     }
 
-    #[cfg(all(test, feature = "tcp"))]
+    #[cfg(all(test, quorate_dev))]
     pub(super) fn syncs(&self) -> u64 {
         self.control.lock().syncs
     }
@@ -308,7 +308,7 @@ impl Disk {
         self.operation();
         let time = self.sync_time();
         let mut control = self.control.lock();
-        #[cfg(all(test, feature = "tcp"))]
+        #[cfg(all(test, quorate_dev))]
         {
             control.syncs += 1;
         }

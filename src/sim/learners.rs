@@ -132,7 +132,7 @@ impl Cluster {
         }
         let machine = self.machine_mut(id).expect("a learner has a machine");
         // A `Member` leaves by itself when it is told to. `request_change` removes the others.
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if let Some(controller) = machine.controller().filter(|_| stage == Stage::Leaving) {
             controller.lock().leave();
         }
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Lets temporary learners come and go from now on, at a mean interval of `interval`.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn admit_learners(&mut self, interval: Duration) {
         let mut learners = Learners::new(interval, self.now, Rng::new(self.rng.next()));
         // The learners of an earlier period are still tracked.
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Stops all temporary learners for good. Those that have not left remain silent members.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn dismiss_learners(&mut self) {
         let Some(mut learners) = self.learners.take() else { return };
         learners.stop();

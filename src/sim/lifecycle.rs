@@ -7,9 +7,9 @@ use crate::{
     node::{DiskFault, Ended, Message},
     sim::{
         Cluster, Violation,
-        check::FOUNDING_TERM,
         clients::worker_address,
         machine::{Machine, State},
+        member_checks::FOUNDING_TERM,
         packet::{Payload, Route},
         process::{Failure, TurnOutput},
     },
@@ -31,9 +31,9 @@ impl Cluster {
         if let Some(output) = output {
             self.finish_turn(at, output)?;
         }
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         self.run_controller(at)?;
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         self.run_server(at);
         if self.machines[at].disk.is_dark() {
             self.power_off(at);
@@ -105,13 +105,13 @@ impl Cluster {
         if ended.is_violation() {
             return Err(self.violation("invariants", format!("member {member}: {ended}")));
         }
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if self.machines[at].server().is_some() {
             // The server's supervisor decides whether another member starts in this process.
             self.machines[at].replace_member(Some(ended), self.now);
             return Ok(());
         }
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if self.machines[at].is_instance() {
             // These ends report lost data, upon which the instance replaces its store. That would
             // hide a false alarm, so they are violations unless a fault has destroyed data.
@@ -162,14 +162,14 @@ impl Cluster {
     }
 
     /// Returns the machine that the transport sends a frame to, and the way there.
-    #[cfg_attr(not(feature = "tcp"), expect(unused_variables, reason = "there is no instance"))]
+    #[cfg_attr(not(quorate_dev), expect(unused_variables, reason = "there is no instance"))]
     fn destination(&mut self, at: usize, message: &Message) -> Option<(NodeId, Route)> {
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if self.machines[at].is_instance() {
             let (to, route) = self.route(at, message)?;
             return Some((self.machines[to].id, route));
         }
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if self.machines[at].server().is_some() {
             let (to, route) = self.route_of_server(at, message)?;
             return Some((self.machines[to].id, route));
@@ -217,7 +217,7 @@ impl Cluster {
     }
 
     /// Gives the controller of an instance its turn, if that is due.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     fn run_controller(&mut self, at: usize) -> Result<(), Violation> {
         use crate::member::MemberError;
 
@@ -307,9 +307,9 @@ impl Machine {
 
     /// Returns whether its instance was told to leave.
     fn wants_to_leave(&self) -> bool {
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         return self.controller().is_some_and(|controller| controller.lock().is_leaving());
-        #[cfg(not(feature = "tcp"))]
+        #[cfg(not(quorate_dev))]
         false
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
 use crate::sim::process::{InstanceSettings, ServerSettings};
 use crate::{
     config::Config,
@@ -88,10 +88,10 @@ pub(super) enum Setup {
     /// A self-healing host on the application's own loop, with a `Store` or the log.
     HealingHost { uses_store: bool },
     /// The parts of a `Member`.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Instance(Box<InstanceSettings>),
     /// The parts of `quorate serve`.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Server(Box<ServerSettings>),
     /// A remote client or a `ClientHost`, and no member.
     Client,
@@ -157,7 +157,7 @@ impl Machine {
     }
 
     /// Sets the time of the next start, if the process is down.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn start_at(&mut self, time: Duration) {
         if let State::Down(starts_at) = &mut self.state {
             *starts_at = time;
@@ -202,7 +202,7 @@ impl Machine {
 
     pub(super) fn is_instance(&self) -> bool {
         match self.setup {
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Setup::Instance(_) => true,
             _ => false,
         }
@@ -210,7 +210,7 @@ impl Machine {
 
     /// Returns whether its transport dials member ids at addresses, instead of naming machines.
     pub(super) fn dials_members(&self) -> bool {
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if self.server_settings().is_some() {
             return true;
         }

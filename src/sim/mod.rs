@@ -79,8 +79,6 @@
 //! vote twice in a term. A member that has lost its disk must not participate. No member may stop
 //! or fail to open its store, unless faults have destroyed data that it needs.
 //!
-//! [`check`] has further checks for the histories that clients observe.
-//!
 //! # Checking that an application recovers
 //!
 //! Call [`Cluster::heal`], and then wait for the result with [`Cluster::run_until`]. Check
@@ -118,25 +116,26 @@
 //!   application dies with its member.
 //! - **Machines** can be added with [`Cluster::join`]. [`FaultKind::Churn`] simulates an operator
 //!   who adds, promotes and removes members, and [`Builder::learners`] an autoscaler.
+#![cfg_attr(
+    not(quorate_dev),
+    allow(
+        dead_code,
+        unreachable_pub,
+        reason = "only the project's own simulations use some parts"
+    )
+)]
 
-#[cfg(feature = "tcp")]
-mod anchored;
 mod application;
 mod builder;
-#[doc(hidden)]
-pub mod check;
 mod churn;
 mod clients;
 mod clock;
 mod cluster;
 mod connections;
-mod deployments;
 mod disk;
 mod faults;
 mod inject;
 mod inspect;
-#[cfg(feature = "tcp")]
-mod instances;
 mod intervention;
 mod learners;
 mod lifecycle;
@@ -144,43 +143,54 @@ mod links;
 mod load;
 mod machine;
 mod manual_faults;
-#[cfg(feature = "tcp")]
-mod names;
+mod member_checks;
 mod network;
-mod numbered;
 mod packet;
 mod process;
 mod program;
 mod rng;
-mod runner;
 mod search;
-#[cfg(feature = "tcp")]
-mod servers;
 mod severity;
-// The project's own simulation, which its example `swarm` runs.
-#[doc(hidden)]
-pub mod swarm;
-#[cfg(test)]
+#[cfg(all(test, quorate_dev))]
 mod tests;
+
+// The project's own simulations, which are not in the package (build.rs).
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/anchored/mod.rs"]
+pub(crate) mod anchored;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/check/mod.rs"]
+pub(crate) mod check;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/deployments.rs"]
+pub(crate) mod deployments;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/instances/mod.rs"]
+pub(crate) mod instances;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/machines/names.rs"]
+mod names;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/numbered/mod.rs"]
+pub(crate) mod numbered;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/runner.rs"]
+mod runner;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/servers/mod.rs"]
+mod servers;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/swarm/mod.rs"]
+pub(crate) mod swarm;
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/world.rs"]
 mod world;
 
-#[cfg(feature = "tcp")]
-#[doc(hidden)]
-pub use anchored::{
-    run_anchor_swarm, run_anchored, run_outages, run_recovery, run_stops, run_tie_breaks,
-};
 pub use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;
-#[doc(hidden)]
-pub use deployments::run_deployment;
 pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
-#[cfg(feature = "tcp")]
-#[doc(hidden)]
-pub use instances::{InstancesReport, run_instances};
 pub use manual_faults::{Deed, DeedKind};
-#[doc(hidden)]
-pub use numbered::run_numbered;
 pub use program::{Program, sleep};
 pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};

@@ -44,7 +44,7 @@ pub(super) enum Payload {
     FromWorker(Bytes),
     ToWorker(Bytes),
     /// The request or the response of a probe between two instances.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Probe(Box<super::names::ProbeStep>),
 }
 
@@ -54,11 +54,11 @@ pub(super) enum Route {
     /// On the connection of its link, which the network dials when it is needed.
     Connection,
     /// On a connection that the sender has dialed, and that is established at this time.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Dialed(Duration),
     /// Back on a connection that the receiver has dialed, which is how the TCP transport answers a
     /// member that it does not dial. The payload leaves at this time, and holds up no other frame.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     Returned(Duration),
     /// Without a connection, so that it outlives the processes at both ends.
     Datagram,
@@ -78,7 +78,7 @@ impl Payload {
     /// it is sent.
     pub(super) fn is_perishable(&self) -> bool {
         match self {
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Self::Probe(_) => false,
             _ => true,
         }

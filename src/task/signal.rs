@@ -182,7 +182,7 @@ impl HostSignal {
     }
 
     /// Lets threads other than that of a simulation block on its handles.
-    #[cfg(all(test, feature = "sim", feature = "tcp"))]
+    #[cfg(all(test, quorate_dev))]
     pub(crate) fn allow_blocking(&self) {
         self.loop_thread.is_simulated.store(false, SeqCst);
     }

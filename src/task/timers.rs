@@ -143,7 +143,7 @@ impl Timers {
         self.stopped.load(Ordering::Acquire)
     }
 
-    #[cfg(all(test, feature = "sim", feature = "tcp"))]
+    #[cfg(all(test, quorate_dev))]
     pub(crate) fn len(&self) -> usize {
         self.state.lock().pending.len()
     }

@@ -31,7 +31,8 @@ pub(crate) mod dialing;
 pub(crate) mod discovery;
 mod fallback;
 pub(crate) mod frames;
-#[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
+#[cfg(all(any(test, fuzzing, quorate_dev), feature = "tls"))]
+#[path = "../../fuzz/harness/tcp_handshake.rs"]
 mod fuzzing;
 mod handshakes;
 pub(crate) mod hello;
@@ -68,7 +69,7 @@ use parking_lot::Mutex;
 pub(crate) use self::discovery::{
     ANY_NODE, Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError, ProbeOutcome,
 };
-#[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
+#[cfg(all(any(test, fuzzing, quorate_dev), feature = "tls"))]
 pub(crate) use self::fuzzing::{handshake_seeds, read_handshake};
 pub use self::{
     client::Connect,

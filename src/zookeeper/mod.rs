@@ -95,7 +95,8 @@ mod response;
 #[cfg(feature = "tls-no-provider")]
 mod secure;
 mod servers;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
+#[path = "../../tests/simulation/machines/administration.rs"]
 pub(crate) mod simulated;
 mod slot;
 mod status_query;
@@ -105,7 +106,8 @@ mod view;
 mod watches;
 mod words;
 
-#[cfg(any(test, fuzzing, feature = "sim"))]
+#[cfg(any(test, fuzzing, quorate_dev))]
+#[path = "../../fuzz/harness/zookeeper_samples.rs"]
 pub(crate) mod samples;
 #[cfg(test)]
 mod tests;

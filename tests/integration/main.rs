@@ -9,7 +9,6 @@ mod benchmarks;
 mod cost;
 mod embedding;
 mod executor;
-mod hidden_paths;
 mod known_bugs;
 // The cases of these tests have Unix paths.
 #[cfg(all(unix, feature = "zookeeper"))]

@@ -6,10 +6,7 @@
 
 use std::{env, error::Error, io, process::ExitCode, time::Duration};
 
-use quorate::{
-    Limits, Member,
-    sim::{Plan, swarm::Swarm},
-};
+use quorate::{Limits, Member, internal::simulation::Swarm, sim::Plan};
 
 type BoxError = Box<dyn Error>;
 

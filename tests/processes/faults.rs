@@ -17,7 +17,7 @@ use std::{
 
 use quorate::{
     Zxid,
-    sim::check::{Linear, Locks, Operation, Seen},
+    internal::simulation::check::{Linear, Locks, Operation, Seen},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::{example::executable, ports, random::XorShift, wait::DEADLINE};

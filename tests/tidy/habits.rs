@@ -52,7 +52,7 @@ pub(super) fn chains(file: &Source) -> Vec<Finding> {
 }
 
 fn is_production(path: &str) -> bool {
-    let is_for_tests = |part: &str| matches!(part, "tests" | "fuzz") || part.ends_with("tests.rs");
+    let is_for_tests = |part: &str| part == "tests" || part.ends_with("tests.rs");
     (path.starts_with("src/") || path.starts_with("cli/src/")) && !path.split('/').any(is_for_tests)
 }
 

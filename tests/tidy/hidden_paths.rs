@@ -9,7 +9,7 @@
 use crate::{Finding, imports, source::Source};
 
 /// Files that document an item which has no other path than a hidden one.
-const HIDDEN_ITEMS: [&str; 2] = ["src/sim/check/", "src/zookeeper/import.rs"];
+const HIDDEN_ITEMS: [&str; 2] = ["tests/simulation/check/", "src/zookeeper/import.rs"];
 
 /// Returns the paths that a file of the library declares with `#[doc(hidden)]`, from the root of
 /// the crate. Methods and fields have no path that can be imported, and are left out.

@@ -40,7 +40,7 @@ const ROWS: [&[&str]; 16] = [
     &["tcp", "zookeeper", "service"],
     &["member"],
     &["sim"],
-    &["fuzz", "manual"],
+    &["internal", "manual"],
 ];
 
 /// Imports that are forbidden although the rows would allow them.

@@ -161,7 +161,7 @@ fn quotations_are_true() {
 fn the_figures_of_the_manual_are_those_of_the_code() {
     let is_production = |file: &&Source| {
         let is_in = |folders: &[&str]| folders.iter().any(|folder| file.path.starts_with(folder));
-        let is_test = file.path.contains("/tests") || is_in(&["src/sim/", "src/fuzz/"]);
+        let is_test = file.path.contains("/tests") || is_in(&["src/sim/"]);
         is_in(&["src/", "cli/src/", "anchors/src/"]) && !is_test
     };
     let chart = fs::read_to_string(root().join("docs/deploy/chart/values.yaml"));

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use quorate::sim::{InstancesReport, run_instances};
+use quorate::internal::simulation::{InstancesReport, run_instances};
 
 use crate::{
     batch::Batch,

@@ -1,6 +1,6 @@
 //! Runs the simulator over many seeds, with members, clients, every kind of fault and all checks.
 //!
-//! `cargo run --profile checked --features sim --example swarm -- --seeds 2000`
+//! `cargo run --profile checked --all-features --example swarm -- --seeds 2000`
 //!
 //! Each seed runs the swarm, a simulation of whole instances, one of numbered servers, and one of
 //! schedules. `--instances`, `--numbered` and `--schedules` run only one of the latter, or with a
@@ -43,7 +43,10 @@ mod unsurvivable;
 
 use std::{env, process::ExitCode, sync::Mutex, time::Duration};
 
-use quorate::sim::{FaultKind, Plan, swarm::Swarm};
+use quorate::{
+    internal::simulation::Swarm,
+    sim::{FaultKind, Plan},
+};
 
 use batch::Batch;
 use mix::Mix;

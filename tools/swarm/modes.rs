@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use quorate::sim::{
-    run_anchor_swarm, run_anchored, run_numbered, run_outages, run_recovery, run_stops,
-    run_tie_breaks,
-    swarm::{run_obstacles, run_offender, run_schedules},
+use quorate::internal::simulation::{
+    run_anchor_swarm, run_anchored, run_numbered, run_obstacles, run_offender, run_outages,
+    run_recovery, run_schedules, run_stops, run_tie_breaks,
 };
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use quorate::sim::{FaultKind, swarm::MachineKind};
+use quorate::{internal::simulation::MachineKind, sim::FaultKind};
 
 /// Numeric options by name, and the values of `--fault` and `--machines`.
 #[derive(Clone, Debug, Default)]

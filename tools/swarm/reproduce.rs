@@ -6,9 +6,9 @@ use std::{
     panic::{self, AssertUnwindSafe},
 };
 
-use quorate::sim::{
-    Plan, PlanError, Violation, shrink,
-    swarm::{Report, Swarm},
+use quorate::{
+    internal::simulation::{Report, Swarm},
+    sim::{Plan, PlanError, Violation, shrink},
 };
 
 use crate::options::Options;
@@ -83,4 +83,4 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The command that runs this program.
-pub(super) const CARGO_RUN: &str = "cargo run --profile checked --features sim --example swarm";
+pub(super) const CARGO_RUN: &str = "cargo run --profile checked --all-features --example swarm";

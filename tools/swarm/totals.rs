@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::sim::{FaultKind, swarm::Report};
+use quorate::{internal::simulation::Report, sim::FaultKind};
 
 /// The totals of many runs.
 pub(super) struct Totals {

@@ -99,7 +99,7 @@ impl SessionCell {
 
     /// Returns the number of refusals that the application has seen at both gates, for the checks
     /// of the simulator.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn refusals_seen(&self) -> u64 {
         self.host_gate.seen().0 + self.mailbox_gate.seen().0
     }

@@ -182,7 +182,7 @@ impl WriteQueues {
         }
     }
 
-    #[cfg(all(test, feature = "sim", feature = "tcp"))]
+    #[cfg(all(test, quorate_dev))]
     pub(crate) fn len(&self) -> usize {
         self.state.lock().listed.len()
     }

@@ -193,7 +193,7 @@ impl Host {
     }
 
     /// Replaces the source of session secrets and recipe ids.
-    #[cfg(all(feature = "sim", feature = "tcp"))]
+    #[cfg(quorate_dev)]
     pub(crate) fn with_random_source(
         mut self,
         generate: impl FnMut() -> [u8; 16] + Send + 'static,

@@ -22,6 +22,7 @@
 mod activity;
 mod facts;
 #[cfg(any(test, fuzzing))]
+#[path = "../../../fuzz/harness/anchor.rs"]
 pub(crate) mod fuzzing;
 mod protocol;
 mod record;

@@ -486,7 +486,7 @@ impl Controller {
     }
 
     /// Returns whether the instance has an address to announce, for the simulator's checks.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn has_address(&self) -> bool {
         self.id().is_some_and(|id| self.directory.get(id).is_some())
     }

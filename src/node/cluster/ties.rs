@@ -131,7 +131,7 @@ impl Node {
     }
 
     /// Returns the offer with which this member could go on alone, for the simulator's checks.
-    #[cfg(all(feature = "sim", feature = "tcp"))]
+    #[cfg(quorate_dev)]
     pub(crate) fn claimable_offer(&self) -> Option<OfferId> {
         self.consensus.claimable_offer()
     }

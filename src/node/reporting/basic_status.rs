@@ -28,6 +28,7 @@ pub(crate) struct BasicStatus {
 
 impl Node {
     /// Returns the voters as of the last applied entry.
+    #[cfg(quorate_dev)]
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.membership.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id)
     }

@@ -161,7 +161,7 @@ impl Status {
 
 impl Node {
     /// Like [`Status::check_ready`], without the cost of a status.
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     pub(crate) fn is_ready(&self) -> bool {
         let facts = Facts {
             ended: self.ended.as_ref(),

@@ -12,26 +12,26 @@
 //! The tests with a remote client use the fixture `RemoteClient`, which `remote` describes. Tests
 //! that need the simulator's faults are in `sim::tests::jobs`.
 
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod early;
 mod idle;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod leaks;
 mod pipeline;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod queues;
 mod reads;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod refusals;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod remote;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod retries;
 mod shutdown;
 mod simulated_driver;
 mod supervisor;
 mod terms;
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 mod writes;
 
 use std::{

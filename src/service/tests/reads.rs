@@ -190,7 +190,7 @@ fn a_pause_does_not_count_against_a_call_that_the_next_turn_leaves_queued() {
     testbed.wait(client.set(&Path::root(), "", None)).unwrap();
 }
 
-#[cfg(all(feature = "sim", feature = "tcp"))]
+#[cfg(quorate_dev)]
 #[test]
 fn the_sleep_of_a_remote_client_does_not_count_against_its_next_call() {
     let mut remote = super::remote::RemoteClient::of(Testbed::new());

@@ -6,15 +6,16 @@
 mod pipe;
 mod remote;
 mod worker;
+#[cfg(quorate_dev)]
+#[path = "../../../tests/simulation/machines/zookeeper_port.rs"]
 mod zookeeper;
 
 use std::time::Duration;
 
+pub(super) use self::worker::worker_address;
+#[cfg(quorate_dev)]
+pub(super) use self::zookeeper::{Port, Socket, Sockets, Streams};
 use self::{remote::RemoteClient, worker::Worker};
-pub(super) use self::{
-    worker::worker_address,
-    zookeeper::{Port, Socket, Sockets, Streams},
-};
 use crate::{
     client::Client,
     id::NodeId,
@@ -122,7 +123,7 @@ impl Cluster {
 
     /// Ends the process of a client machine for good, so that the members see its connections
     /// close.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn end_client_machine(&mut self, at: usize) {
         let outside = self.machines[at].process_mut().and_then(|process| process.outside.take());
         if let Some(Outside::Remote(remote)) = outside {

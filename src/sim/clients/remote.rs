@@ -231,7 +231,7 @@ impl RemoteClient {
     }
 
     /// Closes the connections, as the operating system does when the process ends.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn hang_up(self, cluster: &mut Cluster, position: usize) {
         let now = cluster.now;
         let own = cluster.machines[position].id;

@@ -215,11 +215,11 @@ impl Network {
         }
         let (start, greeting) = match route {
             Route::Connection => (now, self.connections.carries(now, link)),
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Route::Dialed(established_at) => (now.max(established_at), Some(0)),
             // The frame travels back on the receiver's own connection, so it waits for no other
             // frame.
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Route::Returned(leaves_at) => {
                 let at = leaves_at + self.latency(link) + DELAY_MIN;
                 return self.push(at..at, link, route, payload);
@@ -259,7 +259,7 @@ impl Network {
     }
 
     /// Makes a payload arrive at `at`, whatever the faults do until then.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn post(&mut self, at: Duration, link: (NodeId, NodeId), payload: Payload) {
         self.push(at..at, link, Route::Datagram, payload);
     }
@@ -341,7 +341,7 @@ impl Network {
     }
 
     /// Returns whether any link of a machine is cut, or drops its large frames.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn impairs(&self, node: NodeId) -> bool {
         self.lagging.is_some_and(|(lagging, _)| lagging == node)
             || self.isolated.contains(&node)

@@ -164,7 +164,7 @@ impl HostLoop {
     }
 
     /// Lets the threads finish their work, as they do before the next host opens the store.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn close(mut self) {
         if let Threads::Driver(Some(writer)) = &mut self.threads {
             writer.work();

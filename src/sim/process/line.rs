@@ -22,7 +22,7 @@ pub(super) struct Line {
     state: Arc<Mutex<State>>,
     /// The hook through which a host has the transport probe the addresses of other members. Only a
     /// server of `quorate serve` has one.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) name_probes: Option<crate::driver::NameProbes>,
 }
 
@@ -48,7 +48,7 @@ impl Line {
         Self {
             disk,
             state: Arc::default(),
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             name_probes: None,
         }
     }
@@ -58,7 +58,7 @@ impl Line {
         mem::take(&mut self.state.lock().sent)
     }
 
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) fn set_peers(&self, peers: BTreeMap<NodeId, Peer>) {
         self.state.lock().peers = peers;
     }
@@ -73,7 +73,7 @@ impl Transport for Line {
         }
     }
 
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     fn made_for(&self) -> crate::driver::MadeFor {
         crate::driver::MadeFor { name_probes: self.name_probes.clone(), ..Default::default() }
     }

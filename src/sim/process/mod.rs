@@ -4,10 +4,12 @@
 //! and `Machine::next_at` reports the earliest.
 
 mod host;
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
+#[path = "../../../tests/simulation/machines/instance.rs"]
 mod instance;
 mod line;
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
+#[path = "../../../tests/simulation/machines/server.rs"]
 mod server;
 mod start;
 
@@ -15,10 +17,10 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
 
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
 pub(super) use self::instance::{Connection, InstanceLoop, InstanceSettings, PORT};
 use self::line::Line;
-#[cfg(feature = "tcp")]
+#[cfg(quorate_dev)]
 pub(super) use self::server::{ServerLoop, ServerSettings};
 pub(super) use self::{
     host::{HostLoop, is_woken},
@@ -32,7 +34,7 @@ use crate::{
     remote::{ConnectionEvent, RemoteQueue},
     sim::{
         Application, Instance, Rng,
-        clients::{Outside, Port},
+        clients::Outside,
         machine::{Machine, State},
     },
 };
@@ -42,10 +44,10 @@ pub(super) struct Process {
     /// `None` if the machine has only a remote client or a worker, or if its instance has no node.
     host: Option<HostLoop>,
     /// The controller and the dials, if the process is a `Member`.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) instance: Option<Box<InstanceLoop>>,
     /// The supervisor and the dials, if the process is a `quorate serve`.
-    #[cfg(feature = "tcp")]
+    #[cfg(quorate_dev)]
     pub(super) server: Option<Box<ServerLoop>>,
     pub(super) inbox: Inbox,
     /// A client of the member.
@@ -54,7 +56,8 @@ pub(super) struct Process {
     /// The application's client, if it does not use the local member.
     pub(super) outside: Option<Outside>,
     /// The port for ZooKeeper clients, once one has connected.
-    pub(super) port: Option<Box<Port>>,
+    #[cfg(quorate_dev)]
+    pub(super) port: Option<Box<super::clients::Port>>,
     pub(super) rng: Rng,
     /// The transport, which collects the messages of a turn.
     line: Line,
@@ -154,7 +157,7 @@ impl Machine {
     /// host. Returns `None` if no member runs.
     pub(super) fn may_stop(&self) -> Option<LocalBoxFuture<'static, Result<(), String>>> {
         let process = self.process()?;
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if let Some(instance) = &process.instance {
             return Some(instance.may_stop(self.member?));
         }
@@ -174,14 +177,15 @@ impl Process {
     ) -> Self {
         Self {
             host: None,
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             instance: None,
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             server: None,
             inbox,
             client,
             application,
             outside: None,
+            #[cfg(quorate_dev)]
             port: None,
             rng,
             line,
@@ -217,9 +221,9 @@ impl Process {
         let written = self.host.as_ref().and_then(HostLoop::written_at);
         let outside = self.outside.as_ref().map(Outside::next_at);
         let next = written.into_iter().chain(outside).fold(self.poll_at, Duration::min);
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         let next = self.instance.as_ref().map_or(next, |instance| next.min(instance.next_at()));
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         let next = self.server.as_ref().map_or(next, |server| next.min(server.due));
         next.min(self.turn_due())
     }
@@ -293,9 +297,9 @@ impl Process {
 
     /// Serves the handles of an instance that has no node. Returns the reading of the clock at
     /// which that is due again.
-    #[cfg_attr(not(feature = "tcp"), expect(unused_variables, reason = "there is no instance"))]
+    #[cfg_attr(not(quorate_dev), expect(unused_variables, reason = "there is no instance"))]
     fn turn_without_host(&self, shown: crate::time::Now) -> Option<Duration> {
-        #[cfg(feature = "tcp")]
+        #[cfg(quorate_dev)]
         if let Some(instance) = &self.instance {
             return Some(instance.turn_placeholder(shown));
         }

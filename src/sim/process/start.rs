@@ -48,9 +48,9 @@ impl Machine {
                 self.clock.advance(now);
                 self.open_healing_host(config, uses_store, &mut rng)?
             }
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Setup::Instance(_) => return self.open_instance(now, config, line, application, rng),
-            #[cfg(feature = "tcp")]
+            #[cfg(quorate_dev)]
             Setup::Server(_) => return self.open_server(now, line, application, rng),
             Setup::Client => {
                 // No host serves this client. The application gets a remote client or a worker

@@ -5,7 +5,7 @@
 
 use testkit::length;
 
-use crate::sim::run_instances;
+use crate::sim::instances::run_instances;
 
 #[test]
 #[ignore = "slow"]

@@ -7,10 +7,8 @@ mod distance;
 mod failover;
 mod faults;
 mod footprint;
-#[cfg(feature = "tcp")]
 mod instances;
 mod intervention;
-#[cfg(feature = "tcp")]
 mod jobs;
 mod manual_faults;
 mod model;

@@ -36,7 +36,6 @@ fn a_host_that_has_healed_runs_the_whole_workload() {
 
 #[test]
 #[ignore = "slow"]
-#[cfg(feature = "tcp")]
 fn a_member_that_has_healed_runs_the_whole_workload() {
     assert!(total_healed(MachineKind::Member) > 0);
 }
@@ -57,7 +56,6 @@ fn zookeeper_clients_share_the_lock_of_the_others() {
 
 #[test]
 #[ignore = "slow"]
-#[cfg(feature = "tcp")]
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
         node::{Consistency, Node, ReadOp},

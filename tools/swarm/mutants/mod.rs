@@ -1,7 +1,7 @@
 //! Mutation testing: checks that the simulator detects each injected bug
 //! (docs/design/testing.md, "Mutants"). CONTRIBUTING.md explains the options.
 //!
-//! `RUSTFLAGS="--cfg quorate_mutants" cargo run --profile checked --features sim --example swarm --
+//! `RUSTFLAGS="--cfg quorate_mutants" cargo run --profile checked --all-features --example swarm --
 //! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N] [--record]`
 
 mod member_scenarios;

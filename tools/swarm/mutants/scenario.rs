@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate::{
-    mutant::Mutant,
-    sim::{
-        Cluster, FaultKind, Faults, Plan, Violation, run_anchor_swarm, run_anchored,
-        run_deployment, run_instances, run_numbered, run_outages, run_recovery, run_stops,
-        run_tie_breaks,
-        swarm::{MachineKind, Swarm, run_idle, run_offender, run_schedules},
+    internal::simulation::{
+        MachineKind, Swarm, run_anchor_swarm, run_anchored, run_deployment, run_idle,
+        run_instances, run_numbered, run_offender, run_outages, run_recovery, run_schedules,
+        run_stops, run_tie_breaks,
     },
+    mutant::Mutant,
+    sim::{Cluster, FaultKind, Faults, Plan, Violation},
 };
 
 use super::{member_scenarios, process::Outcome, remote_scenarios};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// data in one transaction, conditional on the version, so that it knows the new version.
 ///
 /// ```
-/// use quorate::sim::check::Leaks;
+/// use quorate::internal::simulation::check::Leaks;
 /// let mut leaks = Leaks::new();
 /// leaks.allowed("/a", 1, ["ann"]);
 /// assert!(leaks.told("ann", "/a", 1).is_ok());

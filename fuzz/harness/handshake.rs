@@ -35,7 +35,7 @@ pub(super) fn greeting(data: &[u8]) {
 
 /// Returns real certificates, and handshakes whose proofs are for another secret.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let certificates = CertificateDer::pem_slice_iter(include_bytes!("../tls/subjects.pem"));
+    let certificates = CertificateDer::pem_slice_iter(include_bytes!("../../src/tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());
     certificates.chain(crate::tcp::handshake_seeds()).collect()
 }

@@ -33,7 +33,7 @@ fn read(frame: Bytes) -> Reading {
 /// Returns a sample of every message of the protocol.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     // Each line has a name, and a message in hexadecimal.
-    let lines = include_str!("../remote/protocol/version_6.txt").lines();
+    let lines = include_str!("../../src/remote/protocol/version_6.txt").lines();
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()

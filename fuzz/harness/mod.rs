@@ -2,8 +2,8 @@
 //!
 //! This module is compiled for tests, which feed each target its corpus and mutated real inputs,
 //! and for cargo-fuzz, which sets `--cfg fuzzing`. No input may make a target panic, hang, or use
-//! more memory than the decoders' declared limits. The feature `sim` includes only the decoders,
-//! for the test that measures their allocations.
+//! more memory than the decoders' declared limits. `cfg(quorate_dev)` includes only the
+//! decoders, for the test that measures their allocations.
 
 #[cfg(feature = "tls")]
 mod handshake;
@@ -14,7 +14,7 @@ mod readers;
 mod remote;
 mod samples;
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(all(test, quorate_dev))]
 mod fault_schedule;
 #[cfg(any(test, fuzzing))]
 mod input;
@@ -80,7 +80,7 @@ pub const TARGETS: &[Target] = &[
     target("anchor", anchor_fuzzing::run, anchor_fuzzing::seeds, (4_000, 100)),
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
-    #[cfg(all(test, feature = "sim"))]
+    #[cfg(all(test, quorate_dev))]
     target("cluster", fault_schedule::cluster, fault_schedule::seeds, (12, 200)),
     #[cfg(feature = "zookeeper")]
     target("zookeeper", zookeeper_client::zookeeper, zookeeper_client::seeds, (400, 200)),
@@ -131,7 +131,7 @@ mod tests {
     #[cfg(feature = "tcp")]
     takes_mutated_inputs! { anchor }
 
-    #[cfg(feature = "sim")]
+    #[cfg(quorate_dev)]
     takes_mutated_inputs! { #[ignore = "slow"] cluster }
 
     #[cfg(feature = "tls")]
@@ -161,7 +161,7 @@ mod tests {
         };
         let mut known = seeds();
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
-        // The published package has no corpus.
+        // The target `cluster` has no corpus.
         if let Ok(entries) = fs::read_dir(folder) {
             let paths = entries.map(|entry| entry.expect("a committed input").path());
             known.extend(paths.map(|path| fs::read(path).expect("a committed input")));

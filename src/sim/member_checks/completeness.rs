@@ -53,7 +53,7 @@ impl Completeness {
 #[cfg(test)]
 mod tests {
     use super::{super::*, *};
-    use crate::sim::check::committed::Terms;
+    use crate::sim::member_checks::committed::Terms;
 
     #[test]
     fn an_incomplete_leader_is_detected() {

@@ -19,7 +19,6 @@ pub(super) enum Listed {
     /// other side in their configuration.
     NobodyIsNamed,
     /// A copy of a store starts while its original is down.
-    #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "there is no `Member`"))]
     OriginalIsDown,
 }
 
@@ -119,7 +118,6 @@ impl Order {
 /// # Errors
 ///
 /// Returns the case, and the guarantee that it violates.
-#[doc(hidden)]
 pub fn run_deployment(seed: u64) -> Result<(), String> {
     let families = families();
     let family = &families[(seed % families.len() as u64) as usize];
@@ -129,13 +127,11 @@ pub fn run_deployment(seed: u64) -> Result<(), String> {
 
 fn families() -> Vec<Family> {
     let families = super::numbered::families().into_iter();
-    #[cfg(feature = "tcp")]
     let families = families.chain(super::instances::families()).chain(super::servers::families());
     families.collect()
 }
 
 #[cfg(test)]
-#[cfg(feature = "tcp")]
 mod tests {
     use std::collections::BTreeMap;
 

@@ -50,7 +50,7 @@ pub enum Told {
 /// A linearizability checker for transactions.
 ///
 /// ```
-/// use quorate::sim::check::{Operation, Seen, Told, Transaction, Transactions};
+/// use quorate::internal::simulation::check::{Operation, Seen, Told, Transaction, Transactions};
 /// let mut history = Transactions::new();
 /// let create = |value| Operation::Create { value };
 /// let both = Transaction { then: vec![(0, create(7)), (1, create(7))], ..Default::default() };

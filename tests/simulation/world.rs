@@ -62,7 +62,6 @@ impl World {
 
     /// The longest supported round trip and commit latency, on all links and disks, with the lowest
     /// load.
-    #[cfg(feature = "tcp")]
     pub(super) const FARTHEST: Self = Self {
         topology: Topology::Uniform(LATENCY_MAX),
         commit_latency: LATENCY_MAX,
@@ -71,7 +70,6 @@ impl World {
     };
 
     /// Returns the ideal world, with this round trip on all links.
-    #[cfg(any(test, feature = "tcp"))]
     pub(super) fn apart(round_trip: Duration) -> Self {
         Self { topology: Topology::Uniform(round_trip), ..Self::IDEAL }
     }

@@ -23,7 +23,6 @@ use crate::{
 /// # Errors
 ///
 /// Returns a description of the first violation.
-#[doc(hidden)]
 pub fn run_numbered(seed: u64) -> Result<u64, String> {
     let mut world = World::new(seed, Conditions::draw(&mut Rng::new(seed)));
     world.run().map_err(|why| format!("{why}\n{}", world.describe()))?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Use [`ExactlyOnce`] to check for duplicated and lost writes.
 ///
 /// ```
-/// use quorate::sim::check::Fifo;
+/// use quorate::internal::simulation::check::Fifo;
 /// let mut fifo = Fifo::new();
 /// for (name, number) in [("a", 1), ("b", 1), ("a", 2)] {
 ///     assert!(fifo.took_effect(name, number).is_ok());

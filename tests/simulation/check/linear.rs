@@ -55,7 +55,7 @@ pub enum Seen {
 /// A linearizability checker for operations on single znodes.
 ///
 /// ```
-/// use quorate::sim::check::{Linear, Operation, Seen};
+/// use quorate::internal::simulation::check::{Linear, Operation, Seen};
 /// let mut history = Linear::new();
 /// let write = history.begin(1, Operation::Create { value: 7 });
 /// let read = history.begin(1, Operation::Read);

@@ -78,7 +78,6 @@ fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool
 /// Returns whether a member cannot be expected to serve clients, whatever the network does.
 fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
     // A new `Member` announces no address while its probe of a silent founder has no result.
-    #[cfg(feature = "tcp")]
     if machine.awaits_address() {
         return true;
     }

@@ -1,51 +1,17 @@
-//! Checkers for safety properties, one per file.
-//!
-//! The simulator checks every member after each of its turns, regardless of the application. The
-//! public checkers verify the histories that clients observe: record the requests and responses,
-//! and then call `check`. They do not depend on the simulator, so a test of real processes can use
-//! them too. Record events in the order in which the clients saw them, and leave operations without
-//! a response open.
+//! The checks that follow each turn of a member, regardless of the application, one per file.
 //!
 //! A *turn* is one iteration of a member's run loop. A member's *life* is its start count, by which
 //! a checker tells a restart from a value that went back. *Rot* is the fault that corrupts a
 //! member's state in memory.
-//!
-//! ```
-//! use quorate::sim::check::{Linear, Operation, Seen};
-//! let mut history = Linear::new();
-//! // Call `begin` before a request is sent.
-//! let write = history.begin(1, Operation::Create { value: 7 });
-//! let _killed = history.begin(1, Operation::Set { value: 8, expected: None });
-//! // Call `end` after its response is read. The second write never gets a response.
-//! history.end(write, Seen::Done);
-//! let read = history.begin(1, Operation::Read);
-//! history.end(read, Seen::Found(8, 1));
-//! assert!(history.check().is_ok(), "the unanswered write was applied");
-//! ```
 
-mod acl;
 mod committed;
 mod completeness;
 mod election;
-mod exactly_once;
-mod fifo;
 mod histories;
-mod holders;
-mod lease;
-mod linear;
-mod lock;
 mod matching;
-#[cfg(test)]
-pub(super) mod mirror;
 mod monotone;
-mod moves;
-mod order;
 mod pins;
-mod restore;
 mod state;
-mod transactions;
-mod votes;
-mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,19 +23,7 @@ use crate::{
     wire::{Body, FRAME_BYTES_MAX, Fragment, Frame},
 };
 
-pub use acl::Leaks;
-pub use exactly_once::ExactlyOnce;
-pub use fifo::Fifo;
 pub(super) use histories::Histories;
-pub(super) use holders::{Claim, Holders};
-pub use lease::Leases;
-pub use linear::{Linear, Operation, Seen};
-pub use lock::Locks;
-pub use moves::Moves;
-pub(super) use restore::check_restores;
-pub use transactions::{Test, Told, Transaction, Transactions};
-pub(super) use votes::check_votes;
-pub use watch::Watches;
 
 /// The invariants that hold across the members of one history, which is one lineage of a cluster.
 /// Each field with a module's name is the checker in that module.

@@ -13,6 +13,8 @@ use std::{
 use futures_util::{FutureExt as _, future::try_join};
 use parking_lot::Mutex;
 
+use bytes::Bytes;
+
 use super::{
     Recipe,
     model::{BARRIER_SIZE, Holder, Model, PARTITIONS, Resource},
@@ -145,8 +147,7 @@ impl Call {
         // The result must exceed every count that was acknowledged before this call.
         let floor = self.model.lock().begin_count();
         let value = match self.below(2) {
-            #[cfg(feature = "serde")]
-            0 => self.service.update_json(path, |old| old.unwrap_or(0) + 1).await?,
+            0 => decimal(&self.service.update(path, add_one).await?),
             _ => self.service.counter(path).add(1).await?,
         };
         self.model.lock().counted(floor, value);
@@ -283,3 +284,12 @@ impl Call {
 const WORK_MAX: Duration = Duration::from_millis(500);
 /// The interval of the schedules.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Does what `Counter::add` does, on the value as a counter stores it.
+fn add_one(old: Option<Bytes>) -> String {
+    (old.map_or(0, |old| decimal(&old)) + 1).to_string()
+}
+
+fn decimal(data: &[u8]) -> i64 {
+    String::from_utf8_lossy(data).parse().expect("a counter is stored in decimal")
+}

@@ -27,7 +27,6 @@ mod recovery;
 mod report;
 mod responsiveness;
 mod scans;
-#[cfg(feature = "tcp")]
 mod schedules;
 pub(super) mod services;
 mod single_faults;
@@ -60,7 +59,6 @@ pub use obstacles::run_obstacles;
 use progress::{Bounds, Progress};
 use recovery::Recovery;
 pub use report::{Coverage, Report};
-#[cfg(feature = "tcp")]
 pub use schedules::run_schedules;
 use services::Workload;
 use worker::Worker;

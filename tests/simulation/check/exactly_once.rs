@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 /// A checker for exactly-once writes, which are identified by a name and a number.
 ///
 /// ```
-/// use quorate::sim::check::ExactlyOnce;
+/// use quorate::internal::simulation::check::ExactlyOnce;
 /// let mut writes = ExactlyOnce::new();
 /// writes.acknowledged("a", 1);
 /// assert!(writes.check([("a", 1), ("a", 2)]).is_ok()); // 2 is unacknowledged, so may be applied

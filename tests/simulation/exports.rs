@@ -1,0 +1,16 @@
+//! The parts of the project's simulations that `tools/swarm` and the integration tests use.
+
+pub use crate::sim::{
+    anchored::{
+        run_anchor_swarm, run_anchored, run_outages, run_recovery, run_stops, run_tie_breaks,
+    },
+    deployments::run_deployment,
+    instances::{InstancesReport, run_instances},
+    numbered::run_numbered,
+    swarm::*,
+};
+
+/// Checkers for the histories that clients observe.
+pub mod check {
+    pub use crate::sim::check::*;
+}
