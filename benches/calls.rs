@@ -18,8 +18,8 @@ use std::{
 use quorate::{
     Client, ClusterId, Config, Consistency, Host, Member, NodeId, Path, Service, Session,
     driver::Inbox,
-    node::Role,
     service::Counter,
+    status::Role,
     tree::{Check, Guard, List, Op, Txn},
 };
 use tokio::task::JoinSet;

@@ -20,9 +20,10 @@ use std::{
 
 use fixtures::bench::{disk, measure::percentile};
 use quorate::{
-    Client, ClusterId, Config, CreateMode, NodeId, Session,
+    Client, ClusterId, Config, NodeId, Session,
     driver::{Driver, Host, Inbox, MemoryNetwork, Turn},
-    node::Role,
+    status::Role,
+    tree::CreateMode,
 };
 use testkit::wait;
 

@@ -6,7 +6,7 @@
 //! `cargo run -p quorate --example embed --no-default-features --features wal`
 
 use std::{
-    collections::BTreeMap, error::Error, hash::BuildHasher, process::ExitCode, sync::Arc,
+    collections::BTreeMap, error::Error, hash::BuildHasher, path::Path, process::ExitCode,
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use quorate::{
         recipes::{Action, Election, Failure, Input, Layout, State},
     },
     tree::{Filter, Identities, List, Secret, Txn, Watch},
-    wal::{MemoryFs, Wal},
+    wal::Wal,
 };
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
@@ -53,9 +53,10 @@ fn main() -> ExitCode {
 
 fn run() -> Result {
     let ids: Vec<NodeId> = (1..=3).filter_map(NodeId::new).collect();
+    let data = tempfile::tempdir()?;
     let mut members = BTreeMap::new();
     for &id in &ids {
-        members.insert(id, Member::open(id, &ids)?);
+        members.insert(id, Member::open(data.path(), id, &ids)?);
     }
     for step in 1..4_000 {
         let now = Now { mono: TICK * step, wall_ms: 0 };
@@ -86,13 +87,12 @@ fn run() -> Result {
 }
 
 impl Member {
-    fn open(id: NodeId, ids: &[NodeId]) -> Result<Self> {
+    fn open(data: &Path, id: NodeId, ids: &[NodeId]) -> Result<Self> {
         let cluster = ClusterId::named("embed");
         let config = Config::founding(cluster, id, ids.iter().copied()).tick_interval(TICK);
-        // `OsFs` keeps the log on disk.
-        let (wal, restored) = Wal::open(Arc::new(MemoryFs::new()), "data".as_ref(), cluster, id)?;
+        let (wal, restored) = Wal::open(&data.join(id.to_string()), cluster, id)?;
         let mut node = Node::open(config.build()?, restored)?;
-        // With a disk, make this request only once, when an operator asks for a new cluster.
+        // In production, make this request only once, when an operator asks for a new cluster.
         node.found();
         Ok(Self {
             node,

@@ -289,7 +289,7 @@ impl fmt::Debug for Zxid {
 ///
 /// A cluster gets a new lineage whenever it is bootstrapped, including from a backup. Zxids of
 /// different lineages are not comparable. If you keep a zxid beyond the lifetime of a node in order
-/// to [resume a watch](crate::node::Watch), store its lineage with it.
+/// to [resume a watch](crate::tree::Watch), store its lineage with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lineage([u8; 16]);
 

@@ -187,22 +187,3 @@ pub mod performance {}
 #[doc = include_str!("../docs/comparison.md")]
 #[doc = link_script!()]
 pub mod comparison {}
-
-// These pages were merged into others. Their paths remain because they were public.
-/// See [`anchors`] for starts and stops, and [`failures`] for the other events.
-#[doc(hidden)]
-pub mod anchor_events {}
-/// See [`embedding`].
-#[doc(hidden)]
-pub mod members {}
-/// See [`failures`].
-#[doc(hidden)]
-pub mod recovery {}
-
-// These pages are in the package `quorate-cli`. Their paths remain because they were public.
-#[doc(hidden)]
-pub mod command_line {}
-#[doc(hidden)]
-pub mod serving {}
-#[doc(hidden)]
-pub mod zookeeper {}

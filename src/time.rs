@@ -17,7 +17,7 @@ pub struct Now {
     /// It must keep pace with real time, within [`max_drift_ppm`]. If it runs fast, a leader
     /// expires leases early. If it runs slow or stops, a lock holder relies on an expired lease.
     ///
-    /// [`max_drift_ppm`]: crate::ConfigBuilder::max_drift_ppm
+    /// [`max_drift_ppm`]: crate::options::ConfigBuilder::max_drift_ppm
     pub mono: Duration,
     /// Milliseconds since the Unix epoch. No timeout or lease depends on it. It sets ctime and
     /// mtime, raises the zxid of a restored cluster, and tells which of two clusters with the same

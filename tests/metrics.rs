@@ -20,7 +20,7 @@ use metrics::{
     SharedString, Unit,
 };
 use quorate::{
-    CreateMode, Member, Service, client::Error, node::SubmitError, service::FailurePolicy,
+    Member, Service, client::Error, error::SubmitError, service::FailurePolicy, tree::CreateMode,
 };
 use testkit::{ports, wait};
 
@@ -327,7 +327,7 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
 fn a_snapshot_is_timed() {
     let exporter = Exporter::installed();
     let data = tempfile::tempdir().unwrap();
-    let mut limits = quorate::Limits::default();
+    let mut limits = quorate::options::Limits::default();
     limits.snapshot_log_bytes = 1 << 10;
     let members = drivers(data.path(), [51], |config| config.limits(limits.clone()));
     let service = Service::with_ttl(members[0].client().clone(), wait::NEVER);

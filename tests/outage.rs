@@ -14,7 +14,11 @@ use std::{
 
 use fixtures::world::{World, numbers};
 use peak_alloc::PeakAlloc;
-use quorate::{List, NodeId, Op, Path, Service, service::Schedule, tree::ChildRange};
+use quorate::{
+    NodeId, Path, Service,
+    service::Schedule,
+    tree::{ChildRange, List, Op},
+};
 use testkit::{executor::Task, length, log::LogCapture};
 
 #[global_allocator]

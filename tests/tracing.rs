@@ -10,11 +10,13 @@ use std::{
 
 use fixtures::world::{World, numbers};
 use quorate::{
-    Boot, ClusterId, Config, CreateMode, NodeId, StoreId,
+    ClusterId, Config, NodeId,
     client::Completion,
-    driver::{Host, Inbox, Log, MemoryNetwork},
-    node::Restored,
+    driver::{Host, Inbox, MemoryNetwork},
+    internal::Log,
+    node::{Boot, Restored, StoreId},
     tcp::TcpTransport,
+    tree::CreateMode,
 };
 use testkit::wait;
 use tracing::{

@@ -11,9 +11,10 @@ use std::{
 };
 
 use quorate::{
-    Boot, ClusterId, Config, NodeId, StoreId,
-    driver::{Driver, Host, Inbox, Log, MemoryNetwork},
-    node::Restored,
+    ClusterId, Config, NodeId,
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    internal::Log,
+    node::{Boot, Restored, StoreId},
     zookeeper::{Listener, ListenerOptions},
 };
 use rustix::{

@@ -11,9 +11,8 @@ use std::{
 };
 
 use quorate::{
-    Path,
+    Consistency, Path,
     client::{Client, Completion, Error},
-    node::Consistency,
 };
 use testkit::random::XorShift;
 

@@ -25,11 +25,13 @@ use fixtures::bench::{
     table::{self, Row},
 };
 use quorate::{
-    Boot, ClusterId, Config, CreateMode, NodeId, StoreId,
+    ClusterId, Config, NodeId,
     client::Client,
-    driver::{Driver, Host, Inbox, Log, MemoryNetwork},
-    node::{Restored, Role},
-    wal::OsFs,
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    internal::{Log, OsFs},
+    node::{Boot, Restored, StoreId},
+    status::Role,
+    tree::CreateMode,
 };
 
 const BENCH: &str = "cluster";

@@ -18,8 +18,9 @@ use std::{
 
 use fixtures::bench::{cpu, members, resident};
 use quorate::{
-    CreateMode, Path,
+    Path,
     client::{Client, Completion},
+    tree::CreateMode,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;

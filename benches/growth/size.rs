@@ -2,7 +2,7 @@
 
 use std::{ops::Range, path::Path, thread, time::Duration};
 
-use quorate::{Filter, client::Client};
+use quorate::{client::Client, tree::Filter};
 
 use crate::{
     Outcome, TTL, any_paths, cpu, create, is_writing_snapshot, members::members, path, pipeline,

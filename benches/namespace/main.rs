@@ -24,7 +24,9 @@ use fixtures::bench::{
     table::{self, Row},
 };
 use quorate::{
-    Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
+    Path,
+    internal::Replica,
+    tree::{Acl, CreateMode, Grant, List, Op, Principal, Rights, SessionId, Subject, Txn},
 };
 use testkit::random::SplitMix;
 

@@ -6,10 +6,12 @@ use std::{
 };
 
 use quorate::{
-    Boot, ClusterId, Config, CreateMode, Filter, NodeId, Path, StoreId,
+    ClusterId, Config, NodeId, Path,
     client::{Client, Watcher},
-    driver::{Driver, Host, Inbox, Log, MemoryNetwork},
-    node::Restored,
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    internal::Log,
+    node::{Boot, Restored, StoreId},
+    tree::{CreateMode, Filter},
 };
 
 use crate::{measure, table::Row};

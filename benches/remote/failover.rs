@@ -10,11 +10,12 @@ use std::{
 };
 
 use quorate::{
-    CreateMode, Member,
+    Consistency, Member,
     client::{Client, LeaseState, Session},
-    node::{Consistency, Role as RaftRole},
     service::Service,
+    status::Role as RaftRole,
     tcp::ClusterSecret,
+    tree::CreateMode,
 };
 
 use crate::role::{CLIENTS_PER_PROCESS, Role};

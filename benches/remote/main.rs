@@ -34,9 +34,9 @@ use fixtures::{
     restarts::{self, Fleet},
 };
 use quorate::{
-    CreateMode,
+    Consistency,
     client::{Client, Session},
-    node::Consistency,
+    tree::CreateMode,
 };
 
 const VALUE_BYTES: usize = 256;

@@ -15,7 +15,10 @@ use std::{
 };
 
 use fixtures::bench::members::members;
-use quorate::{CreateMode, Detail, Filter, client::Client, node::Watch};
+use quorate::{
+    client::Client,
+    tree::{CreateMode, Detail, Filter, Watch},
+};
 
 /// Fails if the writes take more than [`RATIO_MAX`] times as long beside the stalled client.
 pub(super) fn run(dir: &Path) -> Result<(), Box<dyn Error>> {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{client::Client, node::Consistency, service::Service};
+use quorate::{Consistency, client::Client, service::Service};
 use tokio::time::{Instant, sleep};
 
 use crate::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use mio::{Events, Interest, Poll, Token};
-use quorate::zookeeper::{ConnectRequest, ConnectResponse, OpCode, Request, Response};
+use quorate::internal::zookeeper::{ConnectRequest, ConnectResponse, OpCode, Request, Response};
 
 use crate::connection::Connection;
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::{PathRecord, Request, SetDataRequest};
+use quorate::internal::zookeeper::{PathRecord, Request, SetDataRequest};
 
 use crate::{
     Size, VALUE_BYTES,

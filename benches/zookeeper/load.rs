@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::{
+use quorate::internal::zookeeper::{
     AclEntry, CreateRequest, Id, OpCode, PathRecord, Request, SetDataRequest, WatchedRequest,
 };
 use testkit::random::XorShift;

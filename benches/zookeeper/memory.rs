@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::Request;
+use quorate::internal::zookeeper::Request;
 
 use crate::{
     Size,

@@ -4,11 +4,16 @@ use std::path::Path as FilePath;
 
 use clap::Args;
 use quorate::{
-    Acl, Check, Client, Consistency, DigestId, Error, Grant, Guard, Lifetime, List, Op, OpError,
-    Outcome, Path, Principal, Rights, Txn,
-    node::RequestError,
-    service::operating::is_reserved,
-    zookeeper::{AclEntry, Id, StoreBuilder},
+    Client, Consistency, Error, Path,
+    error::RequestError,
+    internal::{
+        operating::is_reserved,
+        zookeeper::{AclEntry, Id, StoreBuilder},
+    },
+    tree::{
+        Acl, Check, DigestId, Grant, Guard, Lifetime, List, Op, OpError, Outcome, Principal,
+        Rights, Txn,
+    },
 };
 use serde_json::json;
 

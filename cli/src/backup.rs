@@ -12,8 +12,9 @@ use std::{
 use clap::Args;
 use quorate::{
     client::Client,
-    node::{Divergence, Image, Status},
-    wal::{Fs as _, OsFs},
+    internal::{Fs as _, OsFs},
+    node::Image,
+    status::{Divergence, Status},
 };
 use tempfile::NamedTempFile;
 

@@ -13,7 +13,7 @@ use std::{
 use clap::Args;
 use quorate::{
     NodeId,
-    client::{ClientKind, ClientLoad, Load},
+    internal::{ClientKind, ClientLoad, Load},
 };
 use serde_json::json;
 
@@ -221,7 +221,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
-    use quorate::client::ClientLoads;
+    use quorate::internal::ClientLoads;
 
     use super::*;
 

@@ -3,7 +3,10 @@
 use std::cmp::Reverse;
 
 use clap::{Args, value_parser};
-use quorate::{Client, Consistency, Error, List, Path, Stat};
+use quorate::{
+    Client, Consistency, Error, Path,
+    tree::{List, Stat},
+};
 use serde_json::json;
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{NodeId, node::Election};
+use quorate::{NodeId, internal::Election};
 use serde_json::{Value, json};
 
 use crate::{fleet::Statuses, format};
@@ -21,7 +21,7 @@ pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
     // An account has the Raft term of the lost leader, which is the same on all members.
     let mut by_term: BTreeMap<u64, BTreeMap<NodeId, Election>> = BTreeMap::new();
     for status in statuses.all() {
-        for election in &status.elections {
+        for election in quorate::internal::elections(status) {
             by_term.entry(election.term).or_default().insert(status.id, election.clone());
         }
     }

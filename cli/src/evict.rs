@@ -8,9 +8,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::{ArgGroup, Args};
 use quorate::{
-    Path, SessionId,
-    client::ClientKind,
-    service::operating::{Eviction, evict, ttl_to_await},
+    Path,
+    internal::{
+        ClientKind,
+        operating::{Eviction, evict, ttl_to_await},
+    },
+    tree::SessionId,
 };
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::Path, process::ExitCode};
 
-use quorate::{OpError, client::Error, node::SubmitError};
+use quorate::{client::Error, error::SubmitError, tree::OpError};
 
 /// An error message, with the exit code that classifies the error for scripts.
 #[derive(Debug)]

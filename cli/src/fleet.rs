@@ -8,8 +8,9 @@ use std::{
 
 use quorate::{
     Error, NodeId, Service,
-    client::{Client, ClientLoads, Completion},
-    node::Status,
+    client::{Client, Completion},
+    internal::ClientLoads,
+    status::Status,
 };
 
 use crate::{
@@ -79,8 +80,9 @@ impl<'a> Fleet<'a> {
     /// Asks every member for the running totals of its clients.
     pub(crate) fn loads(&mut self) -> Result<Loads, Failure> {
         let status = self.client.status().wait()?;
-        let own = self.client.client_loads();
-        let mut answers = self.ask_peers(&status, Client::client_loads, |loads| loads.member);
+        let own = quorate::internal::client_loads(&self.client);
+        let mut answers =
+            self.ask_peers(&status, quorate::internal::client_loads, |loads| loads.member);
         let own = own.wait();
         // The client may have failed over since the status, so the answer's own id counts.
         answers.insert(own.as_ref().map_or(status.id, |loads| loads.member), Some(own));

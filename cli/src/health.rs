@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::{Client, NodeId, node::Status};
+use quorate::{Client, NodeId, status::Status};
 use serde_json::json;
 
 use crate::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::driver::numbered::{FOUNDING_ANSWER, FOUNDING_REQUEST};
+use quorate::internal::numbered::{FOUNDING_ANSWER, FOUNDING_REQUEST};
 
 use crate::{
     cluster::directory,

@@ -10,8 +10,9 @@ use std::{
 use clap::Args;
 use quorate::{
     ClusterId, NodeId,
-    node::{Image, Restored},
-    wal::{Fs as _, MemoryFs, Wal, WalError, WalStatus, is_store_file},
+    internal::{Fs as _, MemoryFs, is_store_file},
+    node::Restored,
+    wal::{Wal, WalError, WalStatus},
 };
 use serde_json::json;
 
@@ -71,7 +72,7 @@ impl Inspect {
         if self.entries {
             return Err(Failure::usage("--entries requires a store: a backup has no log"));
         }
-        let summarize = || Image::summarize_backup(backup::open(file)?);
+        let summarize = || quorate::internal::summarize_backup(backup::open(file)?);
         let summary = progress::report(|| "verifying the backup".to_owned(), summarize)
             .map_err(|error| Failure::io(file, error))?;
         let facts = vec![
@@ -128,7 +129,7 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
         for (name, bytes) in &files {
             fs.put(&copy.join(name), bytes);
         }
-        match Wal::open(Arc::new(fs), copy, cluster, node) {
+        match quorate::internal::open_wal(Arc::new(fs), copy, cluster, node, Default::default()) {
             // Retry with the ids that the store reports.
             Err(WalError::OtherCluster { found, .. }) if found != cluster => cluster = found,
             Err(WalError::OtherNode { found, .. }) if found != node => node = found,

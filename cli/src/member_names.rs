@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::{NodeId, node::Status};
+use quorate::{NodeId, status::Status};
 
 use crate::format;
 

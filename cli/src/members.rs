@@ -10,9 +10,11 @@ use std::{
 
 use clap::{Args, Subcommand};
 use quorate::{
-    NodeId, OpError, Path,
+    Consistency, NodeId, Path,
     client::{Client, Error},
-    node::{Consistency, MembershipError, RequestError, Status, SubmitError},
+    error::{MembershipError, RequestError, SubmitError},
+    status::Status,
+    tree::OpError,
 };
 use serde_json::json;
 
@@ -301,8 +303,7 @@ fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Fail
 /// Chooses a voter to replace the leader. One with a full disk is excluded, because it would at
 /// once give up the leadership.
 fn successor(status: &Status) -> Result<NodeId, Failure> {
-    status
-        .next_leader(&status.full_disks)
+    quorate::internal::next_leader(status, &status.full_disks)
         .ok_or_else(|| Failure::failed("no other voter is available to become the leader"))
 }
 

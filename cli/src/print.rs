@@ -6,7 +6,7 @@ use std::{
 };
 
 use base64::prelude::*;
-use quorate::{Lifetime, Stat};
+use quorate::tree::{Lifetime, Stat};
 use serde_json::{Value, json};
 
 pub(crate) use crate::console::{line, note, plain};

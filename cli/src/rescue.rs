@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::wal::{Fs as _, OsFs};
+use quorate::internal::{Fs as _, OsFs};
 
 use crate::{cluster::directory, failure::Failure, input, platform, print};
 

@@ -12,10 +12,10 @@ use std::{
 
 use clap::{Args, ValueHint};
 use quorate::{
-    Bytes, ClusterId, Config, NodeId,
+    Bytes, ClusterId, Config, Consistency, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::{Consistency, Image},
-    wal::{Fs as _, OsFs},
+    internal::{Fs as _, OsFs},
+    node::Image,
 };
 
 use crate::{

@@ -4,7 +4,11 @@
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use quorate::{CreateMode, Error, OpError, Path, Service, service::operating::SchedulePaths};
+use quorate::{
+    Error, Path, Service,
+    internal::operating::SchedulePaths,
+    tree::{CreateMode, OpError},
+};
 use serde_json::json;
 
 use crate::{

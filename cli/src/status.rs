@@ -10,9 +10,9 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    NodeId, Path,
+    Consistency, NodeId, Path,
     client::Client,
-    node::{self, Consistency, Divergence, NotReady},
+    status::{Divergence, NotReady},
 };
 use serde_json::json;
 
@@ -137,7 +137,10 @@ pub(crate) fn is_answered<T>(result: &Result<T, quorate::Error>) -> bool {
 
 /// Returns a status that reflects all committed changes. Fails unless a quorum responds within
 /// `timeout`.
-pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status, Failure> {
+pub(crate) fn current(
+    client: &Client,
+    timeout: Duration,
+) -> Result<quorate::status::Status, Failure> {
     let start = Instant::now();
     let left = || timeout.saturating_sub(start.elapsed());
     let timed_out = || {
@@ -163,7 +166,7 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
 }
 
 /// Returns the problems that need an operator's attention.
-pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String> {
+pub(crate) fn troubles(status: &quorate::status::Status, names: &MemberNames) -> Vec<String> {
     let mut troubles = Vec::new();
     troubles.extend(status.waiting.as_ref().map(|waiting| names.annotate(&waiting.to_string())));
     if status.leader.is_none() {

@@ -9,10 +9,9 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Client, LimitName, List as ListRequest, OpError, Path, Stat,
-    node::Consistency,
+    Client, Consistency, Path,
     service::Service,
-    tree::{ChildRange, Op, Outcome, Txn},
+    tree::{ChildRange, LimitName, List as ListRequest, Op, OpError, Outcome, Stat, Txn},
 };
 use serde_json::json;
 
@@ -73,7 +72,7 @@ impl Set {
         match self.version {
             Some(version) => {
                 let set = Op::Set { path: self.path, data: data.into(), version: Some(version) };
-                client.txn(Txn::new(set).lasting()).wait()?;
+                client.txn(quorate::internal::lasting(Txn::new(set))).wait()?;
             }
             None => Service::new(client).put(self.path.as_str(), data).wait()?,
         }
@@ -97,7 +96,7 @@ fn too_large(error: &io::Error) -> Option<Failure> {
     (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
         Failure::failed(format!(
             "the value is too large: {error}, which no cluster can raise; the default limit is {}",
-            quorate::Limits::default().payload_bytes_max
+            quorate::options::Limits::default().payload_bytes_max
         ))
     })
 }

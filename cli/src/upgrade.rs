@@ -14,8 +14,11 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Client, Error, NodeId, OpError, Release,
-    node::{Status, SubmitError, Upgrade},
+    Client, Error, NodeId,
+    error::SubmitError,
+    options::Release,
+    status::{Status, Upgrade},
+    tree::OpError,
 };
 use serde_json::{Value, json};
 

@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate::{
-    Detail, EventKind, Filter, Path, Stat,
+    Consistency, Path,
     client::{Changes, Client, Completion, Error},
-    node::{self, Consistency},
-    tree::WatchEnd,
+    tree::{Detail, EventKind, Filter, Stat, WatchEnd},
 };
 use serde_json::json;
 
@@ -36,7 +35,7 @@ impl Watch {
         } else {
             Filter::Node(self.path.clone())
         };
-        let mut watch = node::Watch::of(filter, BUFFERED_EVENTS_MAX);
+        let mut watch = quorate::tree::Watch::of(filter, BUFFERED_EVENTS_MAX);
         // Each event then has the data that the znode has after the change.
         watch.detail = Detail::After;
         let mut watcher = client.watch_with(watch.clone()).wait()?;

@@ -16,11 +16,12 @@ use crate::{
     config::{Config, Limits},
     id::{Boot, NodeId, StoreId},
     node::{
-        Caller, Consistency, Node, Read, ReadOp, Request, Restored, RestoredSnapshot,
-        SnapshotWrite, Ticket, Write,
+        Caller, Node, Read, ReadOp, Request, Restored, RestoredSnapshot, SnapshotWrite, Ticket,
+        Write,
     },
     op::Identities,
     path::Path,
+    request::Consistency,
     time::Now,
     wire::{Frame, HardState, LogEntry},
 };

@@ -10,7 +10,7 @@ use super::readers::{OPS_BYTES, Reader, Reading};
 #[cfg(any(test, fuzzing))]
 use crate::zookeeper::{ConnectResponse, ReplyHeader, Response, samples::responses};
 use crate::{
-    client::{Error, GuestAnswer},
+    client::{Error, GatewayAnswer},
     id::{Lineage, Secret, SessionId},
     node::Attachment,
     zookeeper::{
@@ -191,7 +191,7 @@ fn serving() -> (Connection, Watches) {
     let session = SessionId::new(1).ok_or(Error::Taken);
     let (ttl, until, lineage) = (Duration::from_secs(9), Duration::ZERO, Lineage::NONE);
     let attached = |session| Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
-    let answer = GuestAnswer::Session(session.map(attached));
+    let answer = GatewayAnswer::Session(session.map(attached));
     connection.answer(answer, &mut watches, Duration::ZERO);
     (connection, watches)
 }

@@ -98,7 +98,7 @@ pub(super) fn bodies() -> [Body; 20] {
         Body::ChangeRefused { context: [3; 16], why: Some(why) },
         Body::TransferAsk { to: NODE, term: 2, number: 3 },
         Body::PeerProbe(crate::wire::PeerProbe {
-            lineage: crate::Lineage::from_bytes([1; 16]),
+            lineage: crate::id::Lineage::from_bytes([1; 16]),
             is_response: false,
             is_restored: true,
             is_joining: false,
@@ -286,7 +286,7 @@ pub(super) fn open(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     let mut options = WalOptions::default();
     (options.entropy, options.segment_bytes) = (Some([7; 32]), 4096);
     let fs: Arc<dyn Fs> = Arc::new(fs.clone());
-    Wal::open_with(fs, Directory::new(DIRECTORY), cluster(), NODE, options)
+    Wal::open_on(fs, Directory::new(DIRECTORY), cluster(), NODE, options)
 }
 
 /// Applies `edits` to the files. Each has four bytes: a file, two for a position, and a new value.

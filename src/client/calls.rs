@@ -87,20 +87,6 @@ macro_rules! calls {
             self.client().run_cancellable_write(deletion)
         }
 
-        /// Like [`delete_in_steps`](Self::delete_in_steps), but a
-        /// [`limit`](crate::tree::ChildRange::limit) other than 0 sets the size of the steps and
-        /// **does not end the deletion**. Neither does dropping the result.
-        #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
-        #[doc(hidden)]
-        pub fn delete_range_in_steps(
-            &self,
-            range: $crate::op::ChildRange,
-        ) -> Completion<$crate::client::Deletion> {
-            let handle = self.clone();
-            let submit = move |txn| handle.txn(txn);
-            self.client().run($crate::client::Deletion::with_limit_per_step(range, submit))
-        }
-
         /// Replaces a znode's ACL. If `version` is given, the ACL must have that version.
         pub fn set_acl(&self, path: &Path, acl: Acl, version: Option<u64>) -> Completion<Written> {
             self.txn(Txn::new(Op::SetAcl { path: path.clone(), acl, version }))
@@ -190,7 +176,7 @@ macro_rules! calls {
         /// Returns one page of a lease's ephemeral znodes, omitting those that the caller may not
         /// read.
         ///
-        /// Use [`SessionId::lease`](crate::SessionId::lease) for a session's own znodes, and
+        /// Use [`SessionId::lease`](crate::tree::SessionId::lease) for a session's own znodes, and
         /// [`Owned::resume`] to get the next page.
         #[doc(alias = "getEphemerals")]
         pub fn owned(
@@ -225,19 +211,19 @@ macro_rules! calls {
         /// with `Compacted` if an earlier change to the watched znodes turns up.
         ///
         /// Events contain only paths; to get data, use [`watch_with`](Self::watch_with) and
-        /// [`Detail`](crate::Detail).
+        /// [`Detail`](crate::tree::Detail).
         ///
         /// In a member's process, [`Watcher::view`] has the initial tree. **That keeps up to a
         /// full copy of the tree in memory for each watch**, so call [`Watcher::without_view`] on
         /// one that lasts. A remote client has no view, and uses [`scan`](Self::scan).
         ///
         /// If `from` is no longer in the history, the call fails with
-        /// [`SubmitError::Compacted`](crate::node::SubmitError::Compacted). A running watch that
+        /// [`SubmitError::Compacted`](crate::error::SubmitError::Compacted). A running watch that
         /// falls behind the history ends with
-        /// [`WatchEnd::Compacted`](crate::node::WatchEnd::Compacted). Both are transient: read the
+        /// [`WatchEnd::Compacted`](crate::tree::WatchEnd::Compacted). Both are transient: read the
         /// tree again, and watch from the zxid of that read.
         ///
-        /// Only changes of readable znodes are reported: see [`Watch`](crate::node::Watch).
+        /// Only changes of readable znodes are reported: see [`Watch`](crate::tree::Watch).
         #[doc(alias("addWatch", "subscribe"))]
         pub fn watch(&self, filter: Filter, from: Option<Zxid>) -> Completion<Watcher> {
             self.watch_with(Watch { from, ..Watch::of(filter, WATCH_BUFFER) })

@@ -36,7 +36,7 @@ use crate::{
 ///
 /// Wakers are called on the member's thread, so a waker that blocks stalls the member.
 ///
-/// [`Limits::request_ticks_max`]: crate::Limits::request_ticks_max
+/// [`Limits::request_ticks_max`]: crate::options::Limits::request_ticks_max
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -24,15 +24,6 @@ pub struct Deletion {
     pub zxid: Zxid,
 }
 
-/// The limits of a deletion that does not fit into its first transaction.
-#[derive(Clone, Copy)]
-struct Steps {
-    /// The most znodes in one step.
-    nodes: u32,
-    /// The most znodes in the whole deletion.
-    total: u64,
-}
-
 impl Deletion {
     /// Deletes a range up to its limit, in one transaction if it fits. The first transaction is
     /// submitted before this returns, so that it is ordered with the caller's other writes.
@@ -40,20 +31,18 @@ impl Deletion {
         range: ChildRange,
         submit: S,
     ) -> impl Future<Output = Result<Self, Error>> + Send {
-        let steps = Steps { nodes: STEP_NODES, total: range.limit.map_or(u64::MAX, u64::from) };
-        Self::in_steps(range, steps, submit)
-    }
-
-    /// Like [`of_range`](Self::of_range), but deletes the whole range, and takes its limit as the
-    /// size of each step. This serves the deprecated `delete_range_in_steps`.
-    pub(crate) fn with_limit_per_step<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
-        range: ChildRange,
-        submit: S,
-    ) -> impl Future<Output = Result<Self, Error>> + Send {
-        let nodes = range.limit.unwrap_or(STEP_NODES);
-        // Steps of size 0 would never end, so that limit means that nothing is deleted.
-        let total = if nodes == 0 { 0 } else { u64::MAX };
-        Self::in_steps(range, Steps { nodes, total }, submit)
+        let first = submit(Op::DeleteRange(range.clone()).into());
+        async move {
+            let mut deletion = Self::default();
+            let has_more = match first.await {
+                Err(error) if is_too_large(&error) => true,
+                written => deletion.add(&written?),
+            };
+            if has_more {
+                deletion.finish_range(range, &submit).await?;
+            }
+            Ok(deletion)
+        }
     }
 
     /// Like [`of_range`](Self::of_range), for a znode and its descendants.
@@ -71,8 +60,7 @@ impl Deletion {
                     // Delete the descendants in steps. The next attempt then deletes the znode
                     // itself, with any children that were created meanwhile.
                     Err(error) if is_too_large(&error) => {
-                        let steps = Steps { nodes: STEP_NODES, total: u64::MAX };
-                        deletion.finish_range(ChildRange::of(path.clone()), steps, &submit).await?;
+                        deletion.finish_range(ChildRange::of(path.clone()), &submit).await?;
                     }
                     // A subtree that does not exist counts as deleted.
                     Err(error) if error.is_no_node() => return Ok(deletion),
@@ -86,37 +74,16 @@ impl Deletion {
         }
     }
 
-    /// Tries to delete `range` in one transaction, which is submitted before this returns.
-    /// Continues in `steps` if that transaction is too large or leaves znodes behind.
-    fn in_steps<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
-        range: ChildRange,
-        steps: Steps,
-        submit: S,
-    ) -> impl Future<Output = Result<Self, Error>> + Send {
-        let first = submit(Op::DeleteRange(range.clone()).into());
-        async move {
-            let mut deletion = Self::default();
-            let has_more = match first.await {
-                Err(error) if is_too_large(&error) => true,
-                written => deletion.add(&written?),
-            };
-            if has_more {
-                deletion.finish_range(range, steps, &submit).await?;
-            }
-            Ok(deletion)
-        }
-    }
-
-    /// Deletes `range` step by step, until it is empty or `steps.total` znodes have been deleted.
+    /// Deletes `range` step by step, until it is empty or its limit is reached.
     async fn finish_range(
         &mut self,
         range: ChildRange,
-        steps: Steps,
         submit: &impl Fn(Txn) -> Completion<Written>,
     ) -> Result<(), Error> {
-        while self.nodes < steps.total {
-            let left = u32::try_from(steps.total - self.nodes).unwrap_or(u32::MAX);
-            let step = Op::DeleteRange(range.clone().limit(left.min(steps.nodes)));
+        let total = range.limit.map_or(u64::MAX, u64::from);
+        while self.nodes < total {
+            let left = u32::try_from(total - self.nodes).unwrap_or(u32::MAX);
+            let step = Op::DeleteRange(range.clone().limit(left.min(STEP_NODES)));
             let has_more = self.add(&submit(step.into()).await?);
             if !has_more {
                 break;

@@ -30,8 +30,7 @@ pub struct Gateway {
 impl Client {
     /// Creates a gateway to this node. `wake` is called on the node's thread when events become
     /// available to [`take`](Gateway::take) after there were none.
-    #[doc(hidden)]
-    pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
+    pub(crate) fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
         let cell = Arc::new(GatewayCell::new(self.next_id(), wake));
         // An empty batch registers the gateway, so that it receives changes before its first
         // request.

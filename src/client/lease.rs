@@ -109,7 +109,7 @@ impl Lease {
         Self { queue: Some(Arc::new(queue)), ..self }
     }
 
-    /// Returns the lease's id, which is the [owner](crate::Stat::owner) of its znodes.
+    /// Returns the lease's id, which is the [owner](crate::tree::Stat::owner) of its znodes.
     pub fn id(&self) -> LeaseId {
         self.cell.id
     }

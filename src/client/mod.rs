@@ -21,7 +21,7 @@ mod deletion;
 mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
-mod gateway;
+pub(crate) mod gateway;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
@@ -47,7 +47,6 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Limits,
     client::{
         answer::{done, found, written},
         call::Call,
@@ -56,12 +55,13 @@ use crate::{
         local::LocalCall,
         state::stream::Stream,
     },
+    config::Limits,
     id::{LeaseId, NodeId, Secret, Zxid},
     namespace::{Past, View},
     node::{Image, Status},
     op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    request::{Caller, Consistency, Read, ReadOp, Request, RequestError, Watch},
+    request::{Caller, ClientLoads, Consistency, Read, ReadOp, Request, RequestError, Watch},
     task::HostSignal,
 };
 
@@ -70,30 +70,17 @@ pub use completion::Completion;
 pub use deletion::Deletion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
-#[doc(hidden)]
-pub use gateway::Gateway;
+pub(crate) use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub use recipe::{Acquire, LeaderGuard, LockGuard};
 pub use scan::Scan;
 pub use session::Session;
 pub(crate) use shared::Shared;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
-#[doc(hidden)]
-pub use state::gateway::GatewayAnswer as GuestAnswer;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayEvent`")]
-#[doc(hidden)]
-pub use state::gateway::GatewayEvent as Told;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
-#[doc(hidden)]
-pub use state::gateway::GatewayRequest as Ask;
-#[doc(hidden)]
-pub use state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest};
+pub(crate) use state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest};
 pub use state::{session::SessionKey, stream::Changes, written::Written};
 pub use states::States;
 pub use watcher::{Observation, Watcher};
 
-#[doc(hidden)]
-pub use crate::request::{ClientKind, ClientLoad, ClientLoads, Load};
 pub use crate::task::Clock;
 
 /// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
@@ -233,7 +220,7 @@ impl Client {
     /// Opens a session that expires after `ttl` without a keep-alive. The handle sends the
     /// keep-alives.
     ///
-    /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min).
+    /// `ttl` is clamped to the cluster's [`Limits`](crate::options::Limits::session_ttl_min).
     /// [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let is_reopening = false;
@@ -266,11 +253,11 @@ impl Client {
     /// retry ends any earlier handle of the session.
     ///
     /// A retry with different identities fails with
-    /// [`OpError::OtherIdentities`](crate::OpError::OtherIdentities) on the same node. On another
+    /// [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities) on the same node. On another
     /// node, which a remote client may have moved to, it replaces the identities.
     ///
     /// Once the session has been attached again, a retry fails with
-    /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the
+    /// [`OpError::Moved`](crate::tree::OpError::Moved). Then call [`attach`](Self::attach) with the
     /// session that the error names, and an epoch greater than the one in the error. A session can
     /// be attached again without a call of `attach`: a remote client does that after each failover,
     /// and a successful retry does it if an earlier handle may still be in use.
@@ -341,9 +328,8 @@ impl Client {
     }
 
     /// Returns the clients of the member that a remote client is connected to. That requires the
-    /// `ADMIN` permission on the root. Only for the command line.
-    #[doc(hidden)]
-    pub fn client_loads(&self) -> Completion<ClientLoads> {
+    /// `ADMIN` permission on the root.
+    pub(crate) fn client_loads(&self) -> Completion<ClientLoads> {
         self.request(identity, |promise| Call::Local(LocalCall::Loads(promise)))
     }
 
@@ -367,7 +353,7 @@ impl Client {
     /// [`promote_when_ready`](Self::promote_when_ready).
     ///
     /// A cluster of `Member`s chooses its own voters, so a `Member` refuses promotions and
-    /// demotions with [`SubmitError::FoundersVote`](crate::node::SubmitError::FoundersVote).
+    /// demotions with [`SubmitError::FoundersVote`](crate::error::SubmitError::FoundersVote).
     #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Promote(id))
@@ -410,7 +396,7 @@ impl Client {
     }
 
     /// Activates the rules of the new release without waiting for
-    /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay).
+    /// [`ConfigBuilder::upgrade_delay`](crate::options::ConfigBuilder::upgrade_delay).
     ///
     /// Fails while any member lacks those rules. After a success, no member can be downgraded past
     /// them.

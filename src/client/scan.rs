@@ -147,7 +147,7 @@ impl Scan {
     }
 
     /// Returns the lineage of [`zxid`](Self::zxid), for
-    /// [`Watch::lineage`](crate::node::Watch::lineage).
+    /// [`Watch::lineage`](crate::tree::Watch::lineage).
     pub fn lineage(&self) -> Lineage {
         self.source.snapshot.0
     }

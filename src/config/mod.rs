@@ -171,9 +171,9 @@ impl Config {
     /// - Zxids, session ids and lease ids continue 2^40 higher. The first leader also adds its wall
     ///   clock in microseconds to the zxid, so fencing tokens keep increasing even if the same
     ///   backup was restored before, provided that the clock has not gone back since then.
-    /// - The history restarts in a new [`Lineage`](crate::Lineage), so resumed watches end with
+    /// - The history restarts in a new [`Lineage`](crate::tree::Lineage), so resumed watches end with
     ///   `Compacted`. The lineage of the backup becomes a
-    ///   [predecessor](crate::node::Status::predecessors).
+    ///   [predecessor](crate::status::Status::predecessors).
     /// - Znode versions continue from those in the backup. Read a znode again before making a write
     ///   that is conditional on its version.
     ///
@@ -429,8 +429,7 @@ impl ConfigBuilder {
 
     /// Lets a new cluster choose the size of its history, although [`limits`](Self::limits) was
     /// called.
-    #[doc(hidden)]
-    pub fn default_history(mut self) -> Self {
+    pub(crate) fn default_history(mut self) -> Self {
         self.config.is_history_configured = false;
         self
     }
@@ -448,7 +447,7 @@ impl ConfigBuilder {
     /// `per_second` is the sustained rate, and `burst` is the number of operations allowed at once
     /// after an idle period. Both must be from 1 to 10,000,000. Transactions, reads and watches
     /// count towards the limit; keep-alives and closing the session do not. Requests over the limit
-    /// fail with [`SubmitError::RateLimited`](crate::node::SubmitError::RateLimited).
+    /// fail with [`SubmitError::RateLimited`](crate::error::SubmitError::RateLimited).
     ///
     /// Each member enforces the limit independently. It measures time in ticks, starting when the
     /// session attaches.
@@ -478,7 +477,7 @@ impl ConfigBuilder {
     /// have acknowledged. Default: false.
     ///
     /// Use this only if the cluster cannot elect a leader because so many voters (or the only
-    /// voter) are in [`Waiting::CutTail`](crate::node::Waiting::CutTail) that the rest do not form
+    /// voter) are in [`Waiting::CutTail`](crate::status::Waiting::CutTail) that the rest do not form
     /// a quorum. **The most recently acknowledged writes may be lost.** Members that have applied
     /// those writes stop with an error that gives the remedy. Set this option on only as many
     /// waiting members as are needed for a quorum, restart them, and remove it afterwards.
@@ -524,7 +523,7 @@ impl ConfigBuilder {
     ///
     /// A cluster that was just restored from a backup accepts no writes and no sessions until it
     /// has a majority of `count` voters, and reports
-    /// [`Waiting::RestoredVoters`](crate::node::Waiting::RestoredVoters) meanwhile. This prevents
+    /// [`Waiting::RestoredVoters`](crate::status::Waiting::RestoredVoters) meanwhile. This prevents
     /// split brain if the backup was restored on several members, or beside a running cluster.
     /// Membership changes and local reads are not affected.
     ///
@@ -541,7 +540,7 @@ impl ConfigBuilder {
     /// This does not change the membership. The node logs any difference from the actual voters,
     /// and probes the configured members that are not in its cluster. If one of them has data, an
     /// empty founder does not bootstrap. If one has a different history, a sole voter refuses
-    /// clients with [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables
+    /// clients with [`Waiting::Conflict`](crate::status::Waiting::Conflict). An empty list disables
     /// these checks.
     pub fn configured_members(mut self, members: impl IntoIterator<Item = NodeId>) -> Self {
         self.config.configured_members = members.into_iter().collect_set();
@@ -553,7 +552,7 @@ impl ConfigBuilder {
     ///
     /// A member then counts as the [configured member](Self::configured_members) whose id is equal
     /// to its own modulo `modulus`. The leader also probes every other peer of its transport, and
-    /// reports the empty ones in [`Status::applicants`](crate::node::Status::applicants). It does
+    /// reports the empty ones in [`Status::applicants`](crate::status::Status::applicants). It does
     /// not change the membership.
     pub fn id_modulus(mut self, modulus: NonZeroU64) -> Self {
         self.config.id_modulus = Some(modulus);

@@ -15,7 +15,7 @@ use crate::{
     id::{ClusterId, NodeId},
     node::{DiskError, DiskUse, Restored, Write},
     store::{Store, StoreLog},
-    wal::{Chore, ChoreDone, Fs, OsFs, Wal, WalError, WalOptions},
+    wal::{Chore, ChoreDone, Fs, Wal, WalError, WalOptions},
 };
 
 /// The place where a host keeps its state.
@@ -48,7 +48,7 @@ impl Storage {
             Source::Directory(dir) => {
                 // Streaming the entries keeps a restart from loading the whole log into memory.
                 let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
-                let (wal, restored) = Wal::open_with(Arc::new(OsFs), &dir, cluster, id, options)?;
+                let (wal, restored) = Wal::open_with(&dir, cluster, id, options)?;
                 (Log::Wal(Box::new(wal)), restored)
             }
             Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
@@ -125,7 +125,7 @@ impl Log {
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<(Self, Restored), WalError> {
-        let (wal, restored) = Wal::open(fs, dir, cluster, node)?;
+        let (wal, restored) = Wal::open_on(fs, dir, cluster, node, Default::default())?;
         Ok((Self::Wal(Box::new(wal)), restored))
     }
 

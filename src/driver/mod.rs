@@ -15,15 +15,13 @@ mod handle_loop;
 mod host;
 mod inbox;
 mod link_loop;
-mod log;
+pub(crate) mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
 mod meter;
 #[cfg(not(feature = "metrics"))]
 mod no_meter;
-// Public only for the command line.
-#[doc(hidden)]
-pub mod numbered;
+pub(crate) mod numbered;
 #[cfg(feature = "tcp")]
 mod placeholder;
 pub(crate) mod probes;
@@ -36,9 +34,6 @@ mod thread;
 mod transport;
 
 pub use any_host::AnyHost;
-// The hidden items are for hosts that are assembled and turned by hand, and for programs of earlier
-// releases.
-#[doc(hidden)]
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use client_host::ClientHost;
 pub use clock::SystemClock;
@@ -48,8 +43,7 @@ pub(crate) use disk::Writer;
 pub use host::{Host, HostBuilder, HostError, Turn, Woken};
 pub use inbox::Inbox;
 pub(crate) use link_loop::LinkLoop;
-#[doc(hidden)]
-pub use log::Log;
+pub(crate) use log::Log;
 pub use log::Storage;
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 // `no_meter` has the same types without any effect, so that their users need no `cfg`.
@@ -67,27 +61,8 @@ pub use probes::{Health, Probes, Unhealthy};
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;
-pub use transport::Transport;
-#[doc(hidden)]
-pub use transport::{Differs, MadeFor};
+pub use transport::{Differs, MadeFor, Transport};
 #[cfg(feature = "metrics")]
 pub use transport::{Link, Traffic};
 #[cfg(feature = "tcp")]
 pub(crate) use transport::{NameProbes, Sockets};
-
-/// The old name of [`MemoryNetwork`].
-#[deprecated(since = "0.2.0", note = "renamed to `MemoryNetwork`")]
-#[doc(hidden)]
-pub type Switchboard = MemoryNetwork;
-/// The old name of [`MemoryTransport`].
-#[deprecated(since = "0.2.0", note = "renamed to `MemoryTransport`")]
-#[doc(hidden)]
-pub type Line = MemoryTransport;
-/// The old name of [`BackgroundTask`].
-#[deprecated(since = "0.2.0", note = "renamed to `BackgroundTask`")]
-#[doc(hidden)]
-pub type Housework = BackgroundTask;
-/// The old name of [`BackgroundTaskDone`].
-#[deprecated(since = "0.2.0", note = "renamed to `BackgroundTaskDone`")]
-#[doc(hidden)]
-pub type HouseworkDone = BackgroundTaskDone;

@@ -9,7 +9,8 @@ use crate::{
     client::mailbox::Mailbox,
     driver::Transport,
     id::NodeId,
-    node::{Node, Ready, SubmitError, Write},
+    node::{Node, Ready, Write},
+    request::SubmitError,
     task::Clock,
 };
 

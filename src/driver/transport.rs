@@ -27,7 +27,7 @@ pub trait Transport: Send {
     fn flush(&mut self) {}
 
     /// Returns the size of the largest message that the transport can carry, if it has a limit. See
-    /// [`ConfigBuilder::frame_bytes_max`](crate::ConfigBuilder::frame_bytes_max).
+    /// [`ConfigBuilder::frame_bytes_max`](crate::options::ConfigBuilder::frame_bytes_max).
     fn frame_bytes_max(&self) -> Option<usize> {
         None
     }
@@ -39,13 +39,13 @@ pub trait Transport: Send {
     }
 
     /// Returns the address and reachability of each peer, if known, for the member's
-    /// [`Status`](crate::node::Status).
+    /// [`Status`](crate::status::Status).
     fn peers(&self) -> BTreeMap<NodeId, Peer> {
         BTreeMap::new()
     }
 
     /// Returns the problems of the connections, each with its remedy, for the member's
-    /// [`Status`](crate::node::Status) and its health report.
+    /// [`Status`](crate::status::Status) and its health report.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }

@@ -259,7 +259,7 @@ impl DataDir {
         let entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
         let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
         let fs = Arc::clone(&self.fs);
-        let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
+        let (wal, restored) = Wal::open_on(fs, &self.path, self.cluster, id, options)?;
         Ok(InstanceStore { id, log: Log::Wal(Box::new(wal)), restored })
     }
 

@@ -49,7 +49,7 @@ pub(super) struct Rules {
     pub(super) deletes_positions: bool,
     /// A cluster that gets these rules before its first write starts its zxids at the wall clock.
     pub(super) starts_zxids_at_clock: bool,
-    /// A [lasting](crate::Txn::lasting) write removes a TTL, and fails on an ephemeral znode.
+    /// A [lasting](crate::tree::Txn::lasting) write removes a TTL, and fails on an ephemeral znode.
     pub(super) has_lasting_writes: bool,
     /// A user's value, ACL or quota makes a transient container persistent.
     pub(super) keeps_written_containers: bool,

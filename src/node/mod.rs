@@ -42,15 +42,15 @@
 // This file has the fields of `Node` and its simplest methods. Each submodule adds the methods of
 // one concern.
 
-mod admission;
-mod cluster;
+pub(crate) mod admission;
+pub(crate) mod cluster;
 mod invariants;
 pub mod recipes;
 mod replication;
-mod reporting;
+pub(crate) mod reporting;
 mod requests;
 mod run_loop;
-mod snapshot;
+pub(crate) mod snapshot;
 mod verification;
 
 #[cfg(test)]
@@ -92,21 +92,16 @@ pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;
 #[cfg(feature = "driver")]
 pub(crate) use reporting::elections::ELECTION_TAG;
-#[doc(hidden)]
-pub use reporting::elections::Election;
+pub(crate) use reporting::elections::Election;
 pub use run_loop::open::OpenError;
 pub use run_loop::ready::{
     Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
 };
 pub(crate) use run_loop::replay::ReplayBacklog;
-#[doc(hidden)]
-pub use snapshot::transfer::BackupSummary;
 pub use snapshot::transfer::Image;
 
-// These paths are part of the API, but are documented in `status`, `error`, `tree` and the root.
-// tests/integration/hidden_paths.rs must list each of them.
-#[doc(hidden)]
-pub use self::{
+// These are public in the module `status`.
+pub(crate) use self::{
     admission::Conflict,
     cluster::releases::Upgrade,
     reporting::{
@@ -119,20 +114,6 @@ pub use self::{
         waiting::Waiting,
     },
 };
-#[doc(hidden)]
-pub use crate::{
-    command::CommandError,
-    config::OtherParameters,
-    namespace::ScanPage,
-    request::{
-        Consistency, Detach, MembershipError, RequestError, SubmitError, Unknown, Watch, WatchEnd,
-    },
-};
-
-/// The old name of [`MemberEntry`].
-#[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
-#[doc(hidden)]
-pub type Member = MemberEntry;
 
 use self::reporting::elections::{Cause, Elections};
 use crate::{
@@ -176,6 +157,7 @@ use crate::{
         verification::integrity::Integrity,
     },
     op::Identities,
+    request::{Consistency, MembershipError, SubmitError, Watch},
     time::Now,
     wire::{Body, Frame},
 };

@@ -56,7 +56,7 @@ pub enum OpError {
         path: Path,
     },
     /// The value of a `put` must stay, but the znode ends with its session or lease. Use another
-    /// path, or change the znode's value with `update` or [`Op::Set`](crate::Op::Set).
+    /// path, or change the znode's value with `update` or [`Op::Set`](crate::tree::Op::Set).
     #[error(
         "{path} is ephemeral, so a value that is put there would end with its session; use another \
          path, or `update` to change the value of the ephemeral znode"
@@ -106,7 +106,7 @@ pub enum OpError {
         /// The missing permission.
         right: Rights,
     },
-    /// The ACL contains [`Principal::Auth`](crate::Principal::Auth), but the caller has no digest
+    /// The ACL contains [`Principal::Auth`](crate::tree::Principal::Auth), but the caller has no digest
     /// or X.509 identity, or substituting its identities gives too many entries. Authenticate, or
     /// name the principals.
     #[error(
@@ -139,7 +139,7 @@ pub enum OpError {
         cause: Box<OpError>,
     },
     /// A limit of the cluster was exceeded. Reduce the request, or raise that field of
-    /// [`Limits`](crate::Limits).
+    /// [`Limits`](crate::options::Limits).
     #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
         /// The name of the limit.
@@ -187,7 +187,7 @@ pub enum OpError {
         /// The sequence number that was received.
         actual: u64,
     },
-    /// A [`View`](crate::View) of a remote client was read, but only members have a copy of the
+    /// A [`View`](crate::tree::View) of a remote client was read, but only members have a copy of the
     /// tree. This error is local and never comes from the state machine. Send a read request
     /// instead.
     #[error("cannot read {path} from a view on a remote client; send a read request instead")]

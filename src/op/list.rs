@@ -193,7 +193,7 @@ impl List {
     /// part of it.
     ///
     /// In a transaction, the children count against
-    /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max).
+    /// [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max).
     #[doc(alias = "count_only")]
     #[must_use]
     pub fn with_count(mut self) -> Self {

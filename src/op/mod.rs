@@ -74,7 +74,7 @@ pub enum Op {
         version: Option<u64>,
     },
     /// Deletes a znode and all its descendants, children first. The subtree must have at most
-    /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+    /// [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) znodes.
     ///
     /// In a cluster with an anchor, this also deletes the positions that the subtree's schedules
     /// have inherited from the previous cluster. If there are any, `path` need not exist.
@@ -118,8 +118,8 @@ pub enum Op {
     /// revoked with [`Op::Revoke`], or when its session ends.
     Grant {
         /// The requested time that the lease lasts without a keep-alive, from
-        /// [`session_ttl_min`](crate::Limits::session_ttl_min) to
-        /// [`session_ttl_max`](crate::Limits::session_ttl_max). The outcome has the granted TTL.
+        /// [`session_ttl_min`](crate::options::Limits::session_ttl_min) to
+        /// [`session_ttl_max`](crate::options::Limits::session_ttl_max). The outcome has the granted TTL.
         ttl: Duration,
     },
     /// Revokes an additional lease of the transaction's session and deletes its ephemeral znodes.
@@ -130,7 +130,7 @@ pub enum Op {
     /// Sets or removes the quota of a subtree. Requires [`Rights::ADMIN`] on the znode's parent.
     SetQuota {
         /// The root of the subtree, which must currently have at most
-        /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+        /// [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) znodes.
         path: Path,
         /// The new quota, or `None` to remove any quota. The current usage may already exceed it.
         quota: Option<Quota>,
@@ -143,7 +143,7 @@ pub enum Op {
     ///
     /// Otherwise the outcome is [`Outcome::Created`]. The new znodes are persistent and inherit the
     /// ACL of the nearest existing ancestor, which must grant [`Rights::CREATE`]. The new parents
-    /// are empty. They count against [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) and
+    /// are empty. They count against [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) and
     /// [`Txn::PARENT_PATH_BYTES_MAX`]. If any part is refused, nothing changes.
     Put {
         /// The znode.
@@ -191,7 +191,7 @@ pub enum Op {
     ///
     /// Requires [`Rights::READ`] and [`Rights::DELETE`] on the znode, and the latter on each
     /// descendant that has children. Unless the range has a [`limit`](ChildRange::limit), it must
-    /// have at most [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+    /// have at most [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) znodes.
     DeleteRange(ChildRange),
     /// Like [`Op::Put`], but the znode ends up as a [TTL znode](CreateMode::Ttl) whose time starts
     /// now, as after `SET .. EX` in Redis. It does not depend on the writer's session. Its time

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use crate::path::Path;
 
-/// The children that [`Op::DeleteRange`](crate::Op::DeleteRange) deletes: those whose names are
+/// The children that [`Op::DeleteRange`](crate::tree::Op::DeleteRange) deletes: those whose names are
 /// within all given bounds, in byte order.
 ///
 /// ```

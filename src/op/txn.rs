@@ -77,7 +77,7 @@ impl Check {
     }
 }
 
-/// A numeric field of a [`Stat`](crate::Stat) that a [`Check`] can compare.
+/// A numeric field of a [`Stat`](crate::tree::Stat) that a [`Check`] can compare.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Field {
@@ -131,7 +131,7 @@ impl Relation {
 /// that operation. Several operations, which may include [`Op::Check`], correspond to ZooKeeper's
 /// `multi`. Adding a second branch gives etcd's transaction. Operations run in order, and each sees
 /// the effects of the previous ones. If one fails, nothing changes and
-/// [`OpError::InTxn`](crate::OpError::InTxn) identifies it.
+/// [`OpError::InTxn`](crate::tree::OpError::InTxn) identifies it.
 ///
 /// A guard on a fencing token makes any write conditional on still being the owner:
 ///
@@ -235,7 +235,7 @@ impl Txn {
     }
 
     /// Creates a transaction that applies all of `ops` or none. The outcome is
-    /// [`Outcome::Txn`](crate::Outcome::Txn), even for a single operation.
+    /// [`Outcome::Txn`](crate::tree::Outcome::Txn), even for a single operation.
     pub fn all(ops: impl IntoIterator<Item = Op>) -> Self {
         Self::with_body(TxnBody::Many { then: steps(ops), otherwise: None })
     }
@@ -266,7 +266,7 @@ impl Txn {
 
     /// Adds operations to run instead if a guard fails. `ops` may be empty. Repeated calls append.
     ///
-    /// The outcome is then always [`Outcome::Txn`](crate::Outcome::Txn), even for one operation.
+    /// The outcome is then always [`Outcome::Txn`](crate::tree::Outcome::Txn), even for one operation.
     /// Its `held` tells which branch ran.
     #[must_use]
     pub fn or_else(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
@@ -363,9 +363,8 @@ impl Txn {
 
     /// Makes the values of puts and sets stay until they are deleted: their znodes become
     /// persistent, and an ephemeral one is refused. The rules before 0.10 ignore this.
-    #[doc(hidden)]
     #[must_use]
-    pub fn lasting(self) -> Self {
+    pub(crate) fn lasting(self) -> Self {
         Self { is_lasting: true, ..self }
     }
 

@@ -20,7 +20,7 @@ use crate::{
 
 /// A candidate in a leader election. The candidate that has waited longest is the leader.
 ///
-/// Use an [`Observer`](crate::recipes::Observer) to track the current leader.
+/// Use an [`Observer`](crate::node::recipes::Observer) to track the current leader.
 ///
 /// ```
 /// use std::time::Duration;

@@ -43,7 +43,7 @@ pub enum SubmitError {
         actual: u64,
     },
     /// The request exceeds a limit of the cluster. Reduce the request, or raise that field of
-    /// [`Limits`](crate::Limits).
+    /// [`Limits`](crate::options::Limits).
     #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
         /// The name of the limit.
@@ -78,7 +78,7 @@ pub enum SubmitError {
         /// The value of the limit.
         max: u64,
     },
-    /// The session has exceeded its [rate limit](crate::ConfigBuilder::session_rate). Retry after
+    /// The session has exceeded its [rate limit](crate::options::ConfigBuilder::session_rate). Retry after
     /// `retry_after`.
     #[error("session {session} is limited to {max} {what}: try again in {retry_after:?}")]
     RateLimited {
@@ -122,7 +122,7 @@ pub enum SubmitError {
         address: String,
     },
     /// The request requires a leader, and none is known. Retry, and see
-    /// [`Status::waiting`](crate::node::Status::waiting) if this persists.
+    /// [`Status::waiting`](crate::status::Status::waiting) if this persists.
     #[error("no leader is known")]
     NoLeader,
     /// Leadership cannot be transferred to the requested member. The [`MembershipError`] gives the
@@ -130,7 +130,7 @@ pub enum SubmitError {
     #[error("cannot transfer the leadership: {0}")]
     Membership(MembershipError),
     /// This node has not yet applied the transaction that the watch starts from. Read at that zxid
-    /// with [`Consistency::AtLeast`](crate::node::Consistency::AtLeast), then retry the watch.
+    /// with [`Consistency::AtLeast`](crate::Consistency::AtLeast), then retry the watch.
     #[error("cannot watch from zxid {from} yet: this member has only applied {applied}")]
     Behind {
         /// The requested start of the watch.
@@ -138,7 +138,7 @@ pub enum SubmitError {
         /// The node's last applied zxid.
         applied: Zxid,
     },
-    /// The watch starts before the retained history, or in a different [`Lineage`](crate::Lineage).
+    /// The watch starts before the retained history, or in a different [`Lineage`](crate::tree::Lineage).
     /// Read the tree again and watch from there.
     #[error(
         "cannot watch from {from}: those events were compacted or belong to another lineage, and \
@@ -332,7 +332,7 @@ pub enum MembershipError {
     NotALearner(NodeId),
     /// The node is not a member. Check the ids in the cluster's status. A self-healing server that
     /// has replaced its store has a new id, which
-    /// [`Status::member_id`](crate::node::Status::member_id) returns.
+    /// [`Status::member_id`](crate::status::Status::member_id) returns.
     #[error("id {0} is not a member")]
     NotAMember(NodeId),
     /// The learner cannot be promoted until it has caught up. Retry, and check that all members
@@ -436,7 +436,7 @@ pub enum RequestError {
     /// is known to have been lost.
     ///
     /// If the node's configuration differs from that of its peers,
-    /// [`Status::waiting`](crate::node::Status::waiting) shows what it is waiting for. The
+    /// [`Status::waiting`](crate::status::Status::waiting) shows what it is waiting for. The
     /// transport's status shows whether the peers are reachable.
     #[error(
         "request timed out with no leader to take it or behind earlier writes, and was not \

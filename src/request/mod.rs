@@ -71,7 +71,7 @@ pub enum Request {
         /// The client's identities, as authenticated by the application.
         ///
         /// A retry for the same attachment must have the same identities in the same order, or it
-        /// fails with [`OpError::OtherIdentities`](crate::OpError::OtherIdentities). To replace the
+        /// fails with [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities). To replace the
         /// identities, attach the session again.
         identities: Identities,
     },
@@ -124,7 +124,7 @@ pub enum Request {
         session: SessionId,
         /// The epoch of the attachment.
         epoch: u64,
-        /// The lease, as returned by [`Op::Grant`](crate::Op::Grant).
+        /// The lease, as returned by [`Op::Grant`](crate::tree::Op::Grant).
         lease: LeaseId,
     },
     /// Adds a learner, whose id must never have been used. The response is [`Output::Reply`].
@@ -153,7 +153,7 @@ pub enum Request {
     /// Existing state that exceeds a new limit is kept.
     SetLimits(Limits),
     /// Activates the rules of the release that all members run, without waiting for
-    /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay). The response is
+    /// [`ConfigBuilder::upgrade_delay`](crate::options::ConfigBuilder::upgrade_delay). The response is
     /// [`Output::Reply`].
     ///
     /// Afterwards, no member can be downgraded to an earlier release.
@@ -190,7 +190,7 @@ impl Request {
 ///   the response is its original reply, also on a later attachment. While the node still has the
 ///   command in flight, the retry is refused with [`SubmitError::OutOfSequence`].
 /// - Any other command under a used number is refused with `OutOfSequence`, or fails with
-///   [`OpError::AlreadyAcknowledged`](crate::OpError::AlreadyAcknowledged).
+///   [`OpError::AlreadyAcknowledged`](crate::tree::OpError::AlreadyAcknowledged).
 ///
 /// [`Node::submit`]: crate::node::Node::submit
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -245,8 +245,8 @@ pub struct Read {
 /// The operation of a [`Read`].
 ///
 /// Unless a variant states otherwise, reading an existing znode fails with
-/// [`OpError::NoAuth`](crate::OpError::NoAuth) if the [`Caller`] lacks
-/// [`Rights::READ`](crate::Rights::READ) on it.
+/// [`OpError::NoAuth`](crate::tree::OpError::NoAuth) if the [`Caller`] lacks
+/// [`Rights::READ`](crate::tree::Rights::READ) on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ReadOp {

@@ -18,7 +18,7 @@ use crate::{
 impl Service {
     /// Grants a lease in this service's session, as
     /// [`Session::grant_lease`](crate::Session::grant_lease) does. Put znodes under it with
-    /// [`Op::PutLeased`](crate::Op::PutLeased) in [`txn`](Self::txn).
+    /// [`Op::PutLeased`](crate::tree::Op::PutLeased) in [`txn`](Self::txn).
     ///
     /// Writes through the lease, such as `Lease::create`, are ordered as [`put`](Self::put) is, and
     /// a refused write affects no other. The lease ends with the current session, and is not

@@ -58,8 +58,7 @@ mod job;
 mod leases;
 mod meter;
 mod name;
-#[doc(hidden)]
-pub mod operating;
+pub(crate) mod operating;
 mod operation;
 mod registration;
 mod registry;
@@ -89,9 +88,6 @@ use crate::{
 };
 
 pub use candidate::Candidate;
-// An earlier name, which released programs may use.
-#[doc(hidden)]
-pub use failure::FailureCause as PartitionFailureCause;
 pub use failure::{FailureCause, FailurePolicy, JobFailure};
 pub use followed::Followed;
 pub use held_lock::HeldLock;
@@ -232,7 +228,7 @@ impl Service {
 
     /// Creates a service that uses `client` and its identities. Its session has the default
     /// [TTL](Self::TTL), unless the client's member has a
-    /// [fast takeover](crate::ConfigBuilder::fast_takeover).
+    /// [fast takeover](crate::options::ConfigBuilder::fast_takeover).
     ///
     /// ```no_run
     /// # fn example(driver: quorate::driver::Driver) {
@@ -268,7 +264,7 @@ impl Service {
     /// below the cluster's minimum TTL, down to ten ticks, which is 500 ms by default.
     ///
     /// This is for remote clients. Any one member of the cluster must have enabled
-    /// [`fast_takeover`](crate::ConfigBuilder::fast_takeover). Until one has, the session has the
+    /// [`fast_takeover`](crate::options::ConfigBuilder::fast_takeover). Until one has, the session has the
     /// minimum TTL, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
     /// The [manual](crate::manual::jobs#fast-takeover) lists what interrupts a job at each TTL.
     ///

@@ -76,7 +76,7 @@ impl Service {
 
     /// Deletes a range of children of any size, as
     /// [`Client::delete_in_steps`](crate::Client::delete_in_steps) does. To fail
-    /// instead of taking steps, pass [`Op::DeleteRange`](crate::Op::DeleteRange) to
+    /// instead of taking steps, pass [`Op::DeleteRange`](crate::tree::Op::DeleteRange) to
     /// [`txn`](Self::txn).
     ///
     /// The first step is ordered as [`put`](Self::put) is. Later calls can come between the steps,
@@ -90,18 +90,5 @@ impl Service {
     /// Fails as [`put`](Self::put) does. The earlier steps stay applied.
     pub fn delete_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
         self.writer().delete_in_steps(range)
-    }
-
-    /// Like [`delete_in_steps`](Self::delete_in_steps), but a [`limit`](ChildRange::limit) other
-    /// than 0 sets the size of the steps and **does not end the deletion**. Neither does dropping
-    /// the result.
-    ///
-    /// # Errors
-    ///
-    /// Fails as [`put`](Self::put) does. The earlier steps stay applied.
-    #[deprecated(since = "0.5.0", note = "use `delete_in_steps`, whose limit is a total")]
-    #[doc(hidden)]
-    pub fn delete_range_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
-        self.client().run(Deletion::with_limit_per_step(range, self.writer().submitter()))
     }
 }

@@ -59,7 +59,7 @@ impl Service {
     /// # Errors
     ///
     /// Fails if `ttl` is below 1 ms, and otherwise as [`put`](Self::put) does. See
-    /// [`Op::PutWithTtl`](crate::Op::PutWithTtl) for the permissions.
+    /// [`Op::PutWithTtl`](crate::tree::Op::PutWithTtl) for the permissions.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

@@ -160,10 +160,8 @@ impl Builder {
         self
     }
 
-    /// Breaks the connections of remote clients at random even without faults. Only for the crate's
-    /// own tests.
-    #[doc(hidden)]
-    pub fn break_connections(mut self) -> Self {
+    /// Breaks the connections of remote clients at random even without faults.
+    pub(crate) fn break_connections(mut self) -> Self {
         self.breaks_connections = true;
         self
     }

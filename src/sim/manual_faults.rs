@@ -34,7 +34,7 @@ pub enum DeedKind {
     /// The link to this member was cut, so frames sent to it were dropped.
     Cut(NodeId),
     /// After [`Cluster::heal`], the simulated operator restarted the member with
-    /// [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail).
+    /// [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail).
     AcceptCutTail,
 }
 
@@ -173,7 +173,7 @@ impl Cluster {
     ///
     /// Power failures and failed writes on several members can leave too few voters to elect a
     /// leader: see [`needs_operator`](Self::needs_operator). From now on, a simulated operator then
-    /// restarts those members with [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail), as
+    /// restarts those members with [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail), as
     /// a real one would have to. It does so only where that loses no acknowledged write, and
     /// [`by_hand`](Self::by_hand) lists each restart.
     pub fn heal(&mut self) {

@@ -107,7 +107,7 @@
 //!   link. Connections behave like TCP: they close when a process dies, lose the frames in flight,
 //!   and reconnect. [`Builder::round_trips`] and [`Builder::bandwidth`] make the links slower, and
 //!   [`FaultKind`] lists the network faults.
-//! - **Disks** are [`MemoryFs`](crate::wal::MemoryFs). A power failure loses unsynced data and
+//! - **Disks** are file systems in memory. A power failure loses unsynced data and
 //!   directory entries entirely, partly, or by 512-byte sector. A simulated disk thread writes each
 //!   log, as under a [`Driver`](crate::driver::Driver), so the member continues and is notified
 //!   later. [`Builder::disk_thread`] can make hosts write within their turns instead. A sync
@@ -195,3 +195,5 @@ pub use program::{Program, sleep};
 pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};
 pub use severity::{Distribution, Strengths};
+
+pub use crate::wal::memory::Keep;

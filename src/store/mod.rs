@@ -71,9 +71,9 @@ pub trait Store: Send + 'static {
     /// others accept. `pending_bytes_max` cannot be lower than the largest value of a znode
     /// (`payload_bytes_max`) plus 64 KiB, which by default makes 1,114,111 bytes.
     ///
-    /// [`Limits::pending_bytes_max`]: crate::Limits::pending_bytes_max
-    /// [`Limits::entry_bytes_max`]: crate::Limits::entry_bytes_max
-    /// [`Limits::message_bytes_max`]: crate::Limits::message_bytes_max
+    /// [`Limits::pending_bytes_max`]: crate::options::Limits::pending_bytes_max
+    /// [`Limits::entry_bytes_max`]: crate::options::Limits::entry_bytes_max
+    /// [`Limits::message_bytes_max`]: crate::options::Limits::message_bytes_max
     fn record_bytes_max(&self) -> usize {
         usize::MAX
     }

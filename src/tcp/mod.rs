@@ -393,10 +393,8 @@ impl TcpHandle {
     }
 
     /// Sets the address under which the peers know this member, so that a founder without data can
-    /// probe that address before a bootstrap, to check that no other process answers there. For
-    /// `quorate serve`, and exempt from semantic versioning.
-    #[doc(hidden)]
-    pub fn set_own_address(&self, address: String) {
+    /// probe that address before a bootstrap, to check that no other process answers there.
+    pub(crate) fn set_own_address(&self, address: String) {
         self.network.lock().own_address = Some(address);
     }
 

@@ -70,7 +70,7 @@ pub struct TcpOptions {
     /// The identities of remote clients that bypass ACLs and may change the membership. Default:
     /// none.
     #[doc(alias = "admin")]
-    pub superusers: Vec<crate::Identity>,
+    pub superusers: Vec<crate::op::Identity>,
     /// The maximum number of concurrent handshakes of clients and of connections that have not sent
     /// a hello yet. It is capped at an eighth of the process's limit of open files. The handshakes
     /// of members have a separate limit. Default: 4,096.
@@ -362,10 +362,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        Boot, Check, ClusterId, CreateMode, Guard, Incarnation, LeaseId, List, Op, Path, StoreId,
-        Txn,
+        ClusterId, Path,
         command::{Command, Entry},
         config::{SIZE_BYTES_MAX, TXN_OPS_MAX},
+        id::{Boot, Incarnation, LeaseId, StoreId},
+        op::{Check, CreateMode, Guard, List, Op, Txn},
         wire::{Body, EntryKind, Frame, LogEntry, RaftMessage},
     };
 

@@ -244,11 +244,10 @@ impl MemberCertificates {
     }
 
     /// Skips the check that this member's certificate has a member's name, because only its peers
-    /// know the host under which they accept it. It is not part of the API: `quorate serve` needs
-    /// it for a server that lists itself with a wildcard address.
-    #[doc(hidden)]
+    /// know the host under which they accept it. `quorate serve` needs that for a server that
+    /// lists itself with a wildcard address.
     #[must_use]
-    pub fn with_unknown_own_name(self) -> Self {
+    pub(crate) fn with_unknown_own_name(self) -> Self {
         Self { knows_own_name: false, ..self }
     }
 

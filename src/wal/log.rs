@@ -40,15 +40,14 @@ use room::{Interrupted, WriteProgress};
 /// One thread owns the log. Maintenance tasks ([`Chore`]) run on other threads.
 ///
 /// ```
-/// use std::sync::Arc;
-/// use quorate::{ClusterId, NodeId, node::Write, wal::{MemoryFs, Wal, WalError}};
+/// use quorate::{ClusterId, NodeId, node::Write, wal::Wal};
 ///
-/// let fs = Arc::new(MemoryFs::new());
+/// let directory = tempfile::tempdir()?;
 /// let (cluster, node) = (ClusterId::named("orders"), NodeId::new(1).expect("from 1 on"));
-/// let (mut wal, restored) = Wal::open(fs, "data".as_ref(), cluster, node)?;
+/// let (mut wal, restored) = Wal::open(directory.path(), cluster, node)?;
 /// assert_eq!(restored.boot.counter, 1);
 /// wal.persist(&Write::default())?;
-/// # Ok::<(), WalError>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Wal {
     fs: Arc<dyn Fs>,
@@ -154,12 +153,11 @@ impl Wal {
     /// Can return any [`WalError`] except `Poisoned`. Each error message includes a remedy. Corrupt
     /// files are left untouched.
     pub fn open(
-        fs: Arc<dyn Fs>,
         dir: &Path,
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<(Self, Restored), WalError> {
-        Self::open_with(fs, dir, cluster, node, WalOptions::default())
+        Self::open_with(dir, cluster, node, WalOptions::default())
     }
 
     /// Opens a store like [`open`](Self::open), with the given options.
@@ -168,6 +166,16 @@ impl Wal {
     ///
     /// Fails like [`open`](Self::open), and with `Misuse` if an option is out of range.
     pub fn open_with(
+        dir: &Path,
+        cluster: ClusterId,
+        node: NodeId,
+        options: WalOptions,
+    ) -> Result<(Self, Restored), WalError> {
+        Self::open_on(Arc::new(super::OsFs), dir, cluster, node, options)
+    }
+
+    /// Opens a store like [`open_with`](Self::open_with), on any file system.
+    pub(crate) fn open_on(
         fs: Arc<dyn Fs>,
         dir: &Path,
         cluster: ClusterId,

@@ -1,8 +1,9 @@
 //! A member's write-ahead log and snapshot files.
 //!
 //! [`Wal::open`] recovers the persisted state, and [`Wal::persist`] makes a
-//! [`Write`](crate::node::Write) durable. All disk access goes through [`Fs`]. See
-//! docs/design/storage.md for the file formats and the assumptions about the storage device.
+//! [`Write`](crate::node::Write) durable. See docs/design/storage.md for the file formats and the
+//! assumptions about the storage device. For other storage than a directory, see
+//! [`store`](crate::store).
 //!
 //! **Once `persist` returns `Ok`, the write survives a crash, or `open` fails with a typed error.**
 //! After an error that is not transient, the state of the disk is unknown: the log is poisoned, and
@@ -14,11 +15,11 @@
 mod backlog;
 mod chore;
 mod error;
-mod fs;
+pub(crate) mod fs;
 mod log;
 mod manifest;
-mod memory;
-mod names;
+pub(crate) mod memory;
+pub(crate) mod names;
 mod open;
 mod options;
 mod recover;
@@ -30,13 +31,12 @@ mod snapshot;
 mod tests;
 mod watermark;
 
-#[doc(hidden)]
 pub use chore::{Chore, ChoreDone};
 pub use error::WalError;
-pub use fs::{Fs, FsFile, OsFs};
+pub(crate) use fs::{Fs, FsFile, OsFs};
 pub use log::Wal;
-pub use memory::{Fault, Keep, MemoryFs, Unsynced};
-pub use names::is_store_file;
+pub(crate) use memory::{Fault, Keep, MemoryFs};
+pub(crate) use names::is_store_file;
 pub use options::{WalOptions, WalStatus};
 
 #[cfg(any(test, fuzzing))]

@@ -59,7 +59,7 @@ impl FileKind {
 /// The lock file, `LOCK`, is not included, because it stays in the directory when a store is moved.
 ///
 /// ```
-/// use quorate::wal::is_store_file;
+/// use quorate::internal::is_store_file;
 ///
 /// assert!(is_store_file("wal-0000000000000001.log"));
 /// assert!(!is_store_file("lost+found"));

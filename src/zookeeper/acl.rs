@@ -2,11 +2,11 @@
 
 use crate::{
     client::Error,
-    node::{RequestError, SubmitError},
     op::{
         Acl, DigestId, Grant, Identities, Identity, LimitName, OpError, Principal, Rights, Stat,
         Subject,
     },
+    request::{RequestError, SubmitError},
     zookeeper::{
         code::ErrorCode,
         record::{AclEntry, Id, StatRecord},

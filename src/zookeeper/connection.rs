@@ -47,7 +47,7 @@ use crate::{
 ///
 /// Feed it bytes, responses and time, then drain [`take_asks`](Self::take_asks) and
 /// [`output`](Self::output). [`Listener`](crate::zookeeper::Listener) does this for TCP sockets.
-pub struct Connection {
+pub(crate) struct Connection {
     options: Arc<ConnectionOptions>,
     /// The connection's id in `Watches`.
     id: u64,
@@ -144,7 +144,7 @@ impl Connection {
     /// Creates a connection from `peer`, which `id` identifies in [`Watches`].
     ///
     /// `secret` becomes the password if the client opens a new session. It must be unpredictable.
-    pub fn new(
+    pub(crate) fn new(
         options: Arc<ConnectionOptions>,
         (id, peer): (u64, IpAddr),
         secret: Secret,
@@ -205,7 +205,7 @@ impl Connection {
     }
 
     /// Processes bytes received from the client.
-    pub fn receive(&mut self, bytes: &[u8], watches: &mut Watches, now: Duration) {
+    pub(crate) fn receive(&mut self, bytes: &[u8], watches: &mut Watches, now: Duration) {
         self.now = now;
         self.traffic.received_bytes += bytes.len() as u64;
         self.input.extend_from_slice(bytes);
@@ -218,7 +218,7 @@ impl Connection {
     }
 
     /// Processes a response from the member. Responses must be passed in the member's order.
-    pub fn answer(&mut self, answer: GatewayAnswer, watches: &mut Watches, now: Duration) {
+    pub(crate) fn answer(&mut self, answer: GatewayAnswer, watches: &mut Watches, now: Duration) {
         self.now = now;
         match (self.phase, answer) {
             (Phase::Closing | Phase::Closed, _) => return,
@@ -255,7 +255,7 @@ impl Connection {
     }
 
     /// Queues an event for one of this connection's watches, if the ACL lets the client see it.
-    pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
+    pub(crate) fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
         // With the option `skips_acls`, the client counts as the superuser outside `/quorate`.
         // Otherwise the identities do not depend on the path.
@@ -273,7 +273,7 @@ impl Connection {
     }
 
     /// Advances time: sends keep-alives to the member and enforces timeouts.
-    pub fn tick(&mut self, now: Duration) {
+    pub(crate) fn tick(&mut self, now: Duration) {
         self.now = now;
         let silence = now.saturating_sub(self.last_activity);
         let timeout = self.timeout();
@@ -299,7 +299,7 @@ impl Connection {
 
     /// Signals the end of input. The connection closes after processing all complete packets,
     /// or immediately if it is still resuming a session.
-    pub fn hang_up(&mut self) {
+    pub(crate) fn hang_up(&mut self) {
         self.hung_up = true;
         if self.is_resuming() && !Mutant::ReplacedConnectionWrites.active() {
             // The client may have resumed the session elsewhere. This handshake would take it back,
@@ -345,7 +345,7 @@ impl Connection {
     }
 
     /// Closes the connection immediately. The session survives until it times out.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         // Output is withheld if it would let the client trust its session beyond the last renewal.
         // `withholds_output` needs the session, which is given up below, so the output would be
         // released. Drop it instead.
@@ -369,7 +369,7 @@ impl Connection {
     }
 
     /// Closes the connection after flushing its output. The session survives until it times out.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         if self.phase != Phase::Closed {
             // `abort` releases the session. Unlike `Closed`, `Closing` lets the output be sent.
             self.abort();
@@ -378,7 +378,7 @@ impl Connection {
     }
 
     /// Records that `bytes` bytes of [`output`](Self::output) were sent.
-    pub fn sent(&mut self, bytes: usize, watches: &mut Watches, now: Duration) {
+    pub(crate) fn sent(&mut self, bytes: usize, watches: &mut Watches, now: Duration) {
         self.now = now;
         // While input is not read, the client's pings go unnoticed. Its reading of output then
         // counts as activity, so that it is not timed out.
@@ -394,7 +394,7 @@ impl Connection {
     }
 
     /// Passes the queued requests for the member to `take`. They must be submitted in this order.
-    pub fn take_asks(&mut self, mut take: impl FnMut(GatewayRequest)) {
+    pub(crate) fn take_asks(&mut self, mut take: impl FnMut(GatewayRequest)) {
         for request in self.member_requests.drain(..) {
             take(request);
         }
@@ -402,7 +402,7 @@ impl Connection {
 
     /// Returns the next bytes to send, which are empty if nothing is queued, or if the output
     /// waits for a renewal of the session.
-    pub fn output(&self) -> &[u8] {
+    pub(crate) fn output(&self) -> &[u8] {
         if self.withholds_output() { &[] } else { self.outbox.front() }
     }
 
@@ -410,7 +410,7 @@ impl Connection {
     ///
     /// It accepts input while responses are pending, because a ping may follow the requests, and
     /// while it resumes a session, because the client may hang up.
-    pub fn wants_input(&self) -> bool {
+    pub(crate) fn wants_input(&self) -> bool {
         let is_open_for_input =
             self.phase == Phase::Handshake || self.is_resuming() || self.phase.has_session();
         // The buffer must have room for the largest packet and its length prefix, but no more.
@@ -421,7 +421,7 @@ impl Connection {
 
     /// Returns whether the connection has ended, so that the socket should be closed. It was either
     /// aborted, or [closed gracefully](Self::is_finished).
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         match self.phase {
             Phase::Closed => true,
             Phase::Closing => self.outbox.len() == 0,
@@ -439,18 +439,18 @@ impl Connection {
     /// still be sending.
     ///
     /// This implies [`is_over`](Self::is_over).
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.phase == Phase::Closing && self.outbox.len() == 0
     }
 
     /// Returns whether the client has closed its session, so that no more input is expected.
-    pub fn has_parted(&self) -> bool {
+    pub(crate) fn has_parted(&self) -> bool {
         self.has_closed_session
     }
 
     /// Takes the four-letter word, if the client sent one instead of a handshake. Respond with
     /// [`answer_word`](Self::answer_word).
-    pub fn take_word(&mut self) -> Option<[u8; 4]> {
+    pub(crate) fn take_word(&mut self) -> Option<[u8; 4]> {
         let word = self.word()?;
         self.input = BytesMut::new();
         self.phase = Phase::Word;
@@ -459,7 +459,7 @@ impl Connection {
     }
 
     /// Queues the response to a four-letter word, and closes the connection once it is sent.
-    pub fn answer_word(&mut self, text: Bytes) {
+    pub(crate) fn answer_word(&mut self, text: Bytes) {
         if self.phase == Phase::Word {
             // The timeout for reading the response starts now.
             self.phase = Phase::Closing;
@@ -470,22 +470,22 @@ impl Connection {
     }
 
     /// Returns the session while it is attached through this connection.
-    pub fn session(&self) -> Option<&Attachment> {
+    pub(crate) fn session(&self) -> Option<&Attachment> {
         self.session.as_ref()
     }
 
     /// Returns the traffic statistics of this connection since the last call.
-    pub fn take_traffic(&mut self) -> Traffic {
+    pub(crate) fn take_traffic(&mut self) -> Traffic {
         mem::take(&mut self.traffic)
     }
 
     /// Returns the number of requests that await a response.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.slots.len()
     }
 
     /// Returns whether all requests have been answered and all output has been sent.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let awaits_answer =
             matches!(self.phase, Phase::Opening { .. } | Phase::Identifying { .. } | Phase::Word);
         self.slots.is_empty()
@@ -495,7 +495,7 @@ impl Connection {
     }
 
     /// Returns the bytes used by incomplete packets, pending requests and unsent output.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.input.capacity() + self.slots.kept_bytes + self.outbox.len()
     }
 

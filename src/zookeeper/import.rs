@@ -1,7 +1,7 @@
 //! Creates the store of a new cluster from a tree of ZooKeeper (docs/design/zookeeper.md,
 //! "Importing").
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -11,10 +11,11 @@ use crate::{
     driver::{Driver, Host, Inbox, MemoryNetwork},
     id::{Lineage, Zxid},
     namespace::{Assembler, ForeignZnode},
-    node::{Consistency, HardState, Image, SnapshotWrite, Write},
+    node::{HardState, Image, SnapshotWrite, Write},
     op::{AccessError, Acl, CreateMode, Grant, Lifetime, Principal, Rights, Stat, reserved},
     path::Path,
-    wal::{OsFs, Wal},
+    request::Consistency,
+    wal::Wal,
     zookeeper::{
         acl::{grant_of, stat_of},
         record::{AclEntry, StatRecord},
@@ -33,7 +34,7 @@ use crate::{
 ///     ClusterId, Config, NodeId, Path,
 ///     tree::{Acl, Lifetime},
 /// };
-/// use quorate::zookeeper::{StoreBuilder, proto::StatRecord};
+/// use quorate::internal::zookeeper::{StatRecord, StoreBuilder};
 ///
 /// let id = NodeId::new(1).expect("1 is a valid id");
 /// let config = Config::founding(ClusterId::named("orders"), id, [id]).build()?;
@@ -46,7 +47,6 @@ use crate::{
 /// std::fs::rename("orders.tmp", "orders")?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct StoreBuilder {
     /// Encodes the znodes as the items of a snapshot.
@@ -59,7 +59,6 @@ pub struct StoreBuilder {
 }
 
 /// The reason that a znode cannot be imported. Like [`StoreBuilder`], it is not part of the API.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum ImportError {
@@ -78,7 +77,7 @@ pub enum ImportError {
     /// The ACL is empty or has too many entries.
     #[error("the ACL is not valid: {0}")]
     Acl(#[from] AccessError),
-    /// The data exceeds [`Limits::payload_bytes_max`](crate::Limits::payload_bytes_max).
+    /// The data exceeds [`Limits::payload_bytes_max`](crate::options::Limits::payload_bytes_max).
     #[error("the data has {bytes} bytes, and the limit is {max}")]
     DataTooLarge {
         /// The size of the data.
@@ -86,7 +85,7 @@ pub enum ImportError {
         /// The limit.
         max: u64,
     },
-    /// The tree would exceed [`Limits::nodes_max`](crate::Limits::nodes_max).
+    /// The tree would exceed [`Limits::nodes_max`](crate::options::Limits::nodes_max).
     #[error("the tree has more than {max} znodes")]
     TooManyZnodes {
         /// The limit.
@@ -260,7 +259,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// Runs a sole member in `dir` until it has restored `backup`, and returns its state.
 fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result<Image, Failure> {
     let id = config.id();
-    let opened = Wal::open(Arc::new(OsFs), dir, config.cluster(), id)?;
+    let opened = Wal::open(dir, config.cluster(), id)?;
     if opened.1.has_state() {
         return Err(format!("{} already holds a cluster", dir.display()).into());
     }
@@ -302,7 +301,7 @@ fn replace_state(
     snapshot: Vec<Bytes>,
     dir: &std::path::Path,
 ) -> Result<(), Failure> {
-    let (mut wal, restored) = Wal::open(Arc::new(OsFs), dir, config.cluster(), config.id())?;
+    let (mut wal, restored) = Wal::open(dir, config.cluster(), config.id())?;
     let entry = restored.entries.iter().find(|entry| entry.index == index);
     let term = entry.ok_or("the log lacks an entry that the member has applied")?.term;
     let mut steps = vec![SnapshotWrite::Begin { index, term }];
@@ -434,8 +433,7 @@ mod tests {
         let mut again = StoreBuilder::new(config.clone());
         add(&mut again, "/", b"").unwrap();
         assert!(again.finish(5, dir.path()).is_err(), "a store must not be overwritten");
-        let (_, restored) =
-            Wal::open(Arc::new(OsFs), dir.path(), config.cluster(), config.id()).unwrap();
+        let (_, restored) = Wal::open(dir.path(), config.cluster(), config.id()).unwrap();
         let mut decoder = Decoder::of_backup();
         for chunk in restored.snapshot.unwrap().chunks {
             decoder.feed(chunk).unwrap();

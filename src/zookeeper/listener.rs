@@ -213,9 +213,8 @@ impl Listener {
         self.servers.lock().known = servers;
     }
 
-    /// Returns a handle for probes and metrics. It is not part of the API.
-    #[doc(hidden)]
-    pub fn monitor(&self) -> Monitor {
+    /// Returns a handle for probes and metrics.
+    pub(crate) fn monitor(&self) -> Monitor {
         self.monitor.clone()
     }
 

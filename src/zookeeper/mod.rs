@@ -1,7 +1,6 @@
 //! The ZooKeeper client protocol, for clients from 3.4 to 3.9.
 //!
-//! [`Listener`] serves ZooKeeper clients from a member. [`Connection`] is the sans-IO state machine
-//! for one client, and [`proto`] contains the wire records.
+//! [`Listener`] serves ZooKeeper clients from a member.
 //!
 //! Operations behave as in ZooKeeper 3.9, except as noted in `cli/docs/zookeeper.md` and below.
 //!
@@ -28,7 +27,7 @@
 //!   their sessions could expire. If it cannot confirm a `closeSession`, it closes the connection
 //!   without a response.
 //! - The znodes below `/zookeeper/quota` control the same quotas as
-//!   [`Op::SetQuota`](crate::Op::SetQuota), but only if a ZooKeeper client writes them. A quota
+//!   [`Op::SetQuota`](crate::tree::Op::SetQuota), but only if a ZooKeeper client writes them. A quota
 //!   that is set through quorate's own handles has no such znodes. A write that reduces usage is
 //!   never rejected.
 //!
@@ -75,23 +74,23 @@ pub(crate) mod backlog;
 mod client_socket;
 #[cfg(feature = "tls-no-provider")]
 mod client_tls;
-mod code;
+pub(crate) mod code;
 mod connection;
-mod import;
-mod jute;
+pub(crate) mod import;
+pub(crate) mod jute;
 mod listener;
 pub(crate) mod listings;
 mod machine;
-mod monitor;
+pub(crate) mod monitor;
 mod options;
 mod outbox;
 mod quota;
 mod reconfig;
-mod record;
+pub(crate) mod record;
 mod redacted;
 mod report;
-mod request;
-mod response;
+pub(crate) mod request;
+pub(crate) mod response;
 #[cfg(feature = "tls-no-provider")]
 mod secure;
 mod servers;
@@ -114,54 +113,16 @@ mod tests;
 
 #[cfg(feature = "tls-no-provider")]
 pub use self::secure::SecurePort;
-// These paths predate `proto`, and remain for compatibility.
-#[doc(hidden)]
-pub use self::{
-    code::{ErrorCode, EventType, OpCode, WatcherType},
-    jute::JuteError,
-    record::{
-        AclEntry, AuthPacket, ClientIdentity, ConnectRequest, ConnectResponse, Create2Response,
-        CreateRequest, CreateTtlRequest, GetAclResponse, GetChildren2Response, GetDataResponse, Id,
-        MultiHeader, NamesResponse, NumberResponse, PathRecord, ReconfigRequest, ReplyHeader,
-        RequestHeader, SaslRecord, SetAclRequest, SetDataRequest, SetWatches2Request,
-        SetWatchesRequest, StatRecord, VersionRequest, WatchRequest, WatchedRequest, WatcherEvent,
-        WhoAmIResponse,
-    },
+pub(crate) use self::{
+    code::{ErrorCode, OpCode},
+    connection::Connection,
+    record::*,
     request::Request,
     response::{PartResponse, Response},
+    watches::Watches,
 };
-// Not part of the API: these are for `quorate import`, whose package pins this exact version.
-#[doc(hidden)]
-pub use self::import::{ImportError, StoreBuilder};
-// Not part of the API either: this is for `quorate serve`.
-#[doc(hidden)]
-pub use self::monitor::Monitor;
 pub use self::{
-    connection::Connection,
     listener::Listener,
     options::{ConnectionOptions, ListenerOptions, ServerAddress},
-    traffic::{Latency, Traffic},
-    watches::Watches,
     words::Word,
 };
-
-/// The wire records and numeric codes of the ZooKeeper client protocol.
-///
-/// [`Request`] and [`Response`] can both be encoded and decoded, so they serve clients as well as
-/// servers. On the wire, each packet is preceded by its length as a 4-byte big-endian integer.
-pub mod proto {
-    pub use super::{
-        code::{ErrorCode, EventType, OpCode, WatcherType},
-        jute::JuteError,
-        record::{
-            AclEntry, AuthPacket, ClientIdentity, ConnectRequest, ConnectResponse, Create2Response,
-            CreateRequest, CreateTtlRequest, GetAclResponse, GetChildren2Response, GetDataResponse,
-            Id, MultiHeader, NamesResponse, NumberResponse, PathRecord, ReconfigRequest,
-            ReplyHeader, RequestHeader, SaslRecord, SetAclRequest, SetDataRequest,
-            SetWatches2Request, SetWatchesRequest, StatRecord, VersionRequest, WatchRequest,
-            WatchedRequest, WatcherEvent, WhoAmIResponse,
-        },
-        request::Request,
-        response::{PartResponse, Response},
-    };
-}

@@ -13,11 +13,11 @@ use crate::{id::NodeId, zookeeper::words::Word};
 #[non_exhaustive]
 pub struct ConnectionOptions {
     /// The minimum session timeout. A value below the cluster's
-    /// [`session_ttl_min`](crate::Limits::session_ttl_min) has no effect. Default: 4 s.
+    /// [`session_ttl_min`](crate::options::Limits::session_ttl_min) has no effect. Default: 4 s.
     #[doc(alias = "minSessionTimeout")]
     pub timeout_min: Duration,
     /// The maximum session timeout. A value above the cluster's
-    /// [`session_ttl_max`](crate::Limits::session_ttl_max) has no effect. Default: 40 s.
+    /// [`session_ttl_max`](crate::options::Limits::session_ttl_max) has no effect. Default: 40 s.
     #[doc(alias = "maxSessionTimeout")]
     pub timeout_max: Duration,
     /// The maximum packet size in bytes. A larger packet closes the connection. Default: 1,048,575.

@@ -24,9 +24,10 @@ use crate::{
     client::{Client, Error},
     driver::numbered,
     id::NodeId,
-    node::{Consistency, MemberEntry, MembershipError, RequestError, Status, observer_marker},
+    node::{MemberEntry, Status, observer_marker},
     op::{Identities, OpError, Outcome, Rights, Stat},
     path::Path,
+    request::{Consistency, MembershipError, RequestError},
     zookeeper::{
         acl::code_of,
         code::ErrorCode,

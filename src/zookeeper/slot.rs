@@ -10,9 +10,10 @@ use bytes::Bytes;
 
 use crate::{
     client::GatewayRequest,
-    node::{Consistency, ReadOp},
+    node::ReadOp,
     op::{Check, CreateMode, Guard, Identities, Op, Step, Txn, TxnBody, reserved},
     path::{Path, PathPrefix},
+    request::Consistency,
     zookeeper::{
         acl::{acl_of, version_of},
         code::{ErrorCode, OpCode, flag},

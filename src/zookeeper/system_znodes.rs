@@ -20,9 +20,10 @@ use crate::{
     client::{Client, Completion, Error, Written},
     id::{NodeId, Zxid},
     namespace::may_have_been_restored,
-    node::{Consistency, MemberEntry, RequestError, Status, SubmitError},
+    node::{MemberEntry, Status},
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn, reserved},
     path::Path,
+    request::{Consistency, RequestError, SubmitError},
     zookeeper::{
         options::ServerAddress,
         report::is_serving,

@@ -7,7 +7,7 @@ use crate::zookeeper::{code::OpCode, record::RequestHeader};
 /// Traffic statistics of a connection over an interval.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct Traffic {
+pub(crate) struct Traffic {
     /// The number of packets received. A four-letter word counts as one.
     pub received: u64,
     /// The number of bytes received.
@@ -26,7 +26,7 @@ pub struct Traffic {
 /// Request latency statistics, in whole milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct Latency {
+pub(crate) struct Latency {
     /// The number of responses.
     pub count: u64,
     /// The sum of all latencies.
@@ -53,7 +53,7 @@ pub(super) struct LastAnswer {
 
 impl Traffic {
     /// Adds the statistics of a later interval.
-    pub fn absorb(&mut self, later: &Self) {
+    pub(crate) fn absorb(&mut self, later: &Self) {
         self.received += later.received;
         self.received_bytes += later.received_bytes;
         self.sent += later.sent;
@@ -94,7 +94,7 @@ impl Traffic {
 
 impl Latency {
     /// Returns the mean latency, rounded to four decimal places as in ZooKeeper.
-    pub fn average_ms(&self) -> f64 {
+    pub(crate) fn average_ms(&self) -> f64 {
         if self.count == 0 {
             return 0.0;
         }

@@ -23,7 +23,7 @@ use crate::{
 
 /// The watches of all connections of one listener, keyed by connection id.
 #[derive(Debug, Default)]
-pub struct Watches {
+pub(crate) struct Watches {
     data: Index,
     children: Index,
     persistent: Index,
@@ -180,7 +180,7 @@ impl Watches {
     }
 
     /// Removes all watches of a closed connection.
-    pub fn leave(&mut self, connection: u64) {
+    pub(crate) fn leave(&mut self, connection: u64) {
         let own = self.by_connection.get(&connection);
         let all: Vec<(Kind, Path)> = own.into_iter().flat_map(|own| &own.all).cloned().collect();
         for (kind, path) in all {
@@ -193,7 +193,7 @@ impl Watches {
 
     /// Triggers the watches that match `event`, and calls `notify` for each notification in
     /// ZooKeeper's order. Pass each one to [`Connection::event`](super::Connection::event).
-    pub fn fire(&mut self, event: &Event, notify: impl FnMut(u64, EventType, &Path)) {
+    pub(crate) fn fire(&mut self, event: &Event, notify: impl FnMut(u64, EventType, &Path)) {
         self.fire_in(Lane::Current, event, notify);
     }
 
@@ -247,12 +247,13 @@ impl Watches {
     }
 
     /// Returns the number of watches.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
     /// Returns whether no connection has a watch.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 

@@ -41,11 +41,11 @@ use std::{
 };
 
 use quorate::{
-    Bytes, CreateMode, List, Member, Path,
+    Bytes, Consistency, Member, Path,
     client::{Client, Error},
-    node::Consistency,
     service::{Assignment, Partitioning, Service, Term},
     tcp::ClusterSecret,
+    tree::{CreateMode, List},
 };
 use rustix::time::{ClockId, clock_gettime};
 use slog::{KV as _, Logger};

@@ -15,12 +15,17 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Acl, Boot, ClusterId, Config, CreateMode, EntryKind, Grant, HardState, Identities, Identity,
-    Limits, LogEntry, NodeId, Now, Op, OpError, Outcome, Path, PathPrefix, Principal, Rights,
-    StoreId, Subject, Txn,
+    ClusterId, Config, Consistency, NodeId, Now, Path,
+    error::RequestError,
     node::{
-        Caller, Consistency, Ended, Node, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
-        Restored, RestoredSnapshot, SnapshotWrite, Ticket, Write,
+        Boot, Caller, EntryKind, HardState, LogEntry, Node, Output, Read, ReadOp, ReadOutcome,
+        Request, Restored, RestoredSnapshot, SnapshotWrite, StoreId, Ticket, Write,
+    },
+    options::Limits,
+    status::Ended,
+    tree::{
+        Acl, CreateMode, Grant, Identities, Identity, Op, OpError, Outcome, PathPrefix, Principal,
+        Rights, Subject, Txn,
     },
 };
 

@@ -17,10 +17,13 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    ClusterId, Config, CreateMode, Identities, Limits, List, NodeId, Now, Op, Outcome, Path,
-    PathPrefix, Secret, SessionId, Txn,
+    ClusterId, Config, NodeId, Now, Path,
+    internal::{Fault, Fs, MemoryFs},
     node::{Node, Output, Request, Seq, Ticket, Token, Write},
-    wal::{Fault, Fs, Keep, MemoryFs, Wal, WalOptions},
+    options::Limits,
+    sim::Keep,
+    tree::{CreateMode, Identities, List, Op, Outcome, PathPrefix, Secret, SessionId, Txn},
+    wal::{Wal, WalOptions},
 };
 use testkit::{length, random::XorShift};
 
@@ -102,7 +105,8 @@ impl Cluster {
             let fs: Arc<dyn Fs> = Arc::new(member.fs.clone());
             let cluster = ClusterId::named("power-cut");
             let (wal, restored) =
-                Wal::open_with(fs, FsPath::new("/data"), cluster, id, options).expect("opens");
+                quorate::internal::open_wal(fs, FsPath::new("/data"), cluster, id, options)
+                    .expect("opens");
             let mut limits = Limits::default();
             // About twenty of the test's writes then make a snapshot due.
             limits.snapshot_log_bytes = 20 << 10;
@@ -185,9 +189,7 @@ impl Cluster {
             }
             wal.persist(&write).expect("the disk works");
             for token in tokens {
-                #[expect(deprecated, reason = "the test needs the messages of this write")]
-                let messages = node.persisted(token).expect("its own token, in order");
-                self.network.extend(messages.into_iter().map(|it| (id, it.to, it.bytes)));
+                node.confirm(token).expect("its own token, in order");
             }
         }
         // A chore is a maintenance task of the log, which a host would run in the background.

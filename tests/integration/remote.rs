@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use fixtures::{cluster::Founders, restarts::Fleet};
 use quorate::{
-    Acl, CreateMode, DigestId, Identity, List, Member, OpError,
+    Consistency, Member,
     client::{Client, Error, LeaseState},
-    node::{Consistency, RequestError},
+    error::RequestError,
     service::Service,
     tcp::{ClusterSecret, TcpOptions},
+    tree::{Acl, CreateMode, DigestId, Identity, List, OpError},
 };
 use testkit::{length, ports, wait};
 
@@ -95,7 +96,7 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     assert_eq!(listed.stat.children, count);
     session.create(&path("/last"), "done", CreateMode::Persistent).wait().unwrap();
     wait::until("the last write", || last.get() == Some("done".into()));
-    assert!(matches!(lock.state(), quorate::recipes::State::Held { .. }));
+    assert!(matches!(lock.state(), quorate::service::State::Held { .. }));
 }
 
 #[test]
@@ -234,7 +235,7 @@ fn credentials_on_the_builder_survive_transport_options() {
 /// A user without permission is refused. An authenticated superuser can change the membership.
 #[test]
 fn acls_apply_to_users() {
-    use quorate::node::{MembershipError, RequestError};
+    use quorate::error::{MembershipError, RequestError};
 
     let (ann, chief) = (("ann", "pw"), ("chief", "secret"));
     let mut options = TcpOptions::default();

@@ -11,9 +11,9 @@ use std::{
 };
 
 use quorate::{
-    client::ClientKind,
+    internal::{ClientKind, zookeeper::ConnectRequest},
     member::TestCluster,
-    zookeeper::{Listener, ListenerOptions, proto::ConnectRequest},
+    zookeeper::{Listener, ListenerOptions},
 };
 use testkit::wait::{self, DEADLINE, NEVER};
 
@@ -47,7 +47,7 @@ fn the_member_forgets_a_connection_that_is_closed_for_its_memory() {
 
     let observer = cluster.connect().start().unwrap();
     let is_listed = || {
-        let loads = observer.client_loads().wait().unwrap();
+        let loads = quorate::internal::client_loads(&observer).wait().unwrap();
         loads.clients.iter().any(|client| client.kind == ClientKind::Gateway)
     };
     assert!(is_listed());

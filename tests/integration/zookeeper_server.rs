@@ -14,7 +14,7 @@ use std::{
     thread,
 };
 
-use quorate::zookeeper::{
+use quorate::internal::zookeeper::{
     AclEntry, ConnectRequest, ConnectResponse, CreateRequest, Id, OpCode, Request, Response,
     WatchedRequest,
 };

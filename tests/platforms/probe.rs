@@ -6,7 +6,7 @@
 
 use std::{env, error::Error, io, process::ExitCode, time::Duration};
 
-use quorate::{Limits, Member, internal::simulation::Swarm, sim::Plan};
+use quorate::{Member, internal::simulation::Swarm, options::Limits, sim::Plan};
 
 type BoxError = Box<dyn Error>;
 

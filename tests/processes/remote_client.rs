@@ -14,14 +14,14 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    CreateMode, List, Path,
-    client::{Client, LeaseState, Session},
-    node::Consistency,
-    recipes::State,
-};
 #[cfg(target_os = "linux")]
-use quorate::{Detail, Filter, node::Watch};
+use quorate::tree::{Detail, Filter, Watch};
+use quorate::{
+    Consistency, Path,
+    client::{Client, LeaseState, Session},
+    service::State,
+    tree::{CreateMode, List},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use testkit::{example::executable, length, ports, random::XorShift, wait};

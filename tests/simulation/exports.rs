@@ -14,3 +14,8 @@ pub use crate::sim::{
 pub mod check {
     pub use crate::sim::check::*;
 }
+
+/// Breaks the connections of remote clients at random even without faults.
+pub fn break_connections(builder: crate::sim::Builder) -> crate::sim::Builder {
+    builder.break_connections()
+}

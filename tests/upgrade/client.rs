@@ -10,10 +10,10 @@
 use std::{error::Error, io, process::ExitCode, time::Duration};
 
 use quorate::{
-    CreateMode, EventKind, Filter, Op, OpError, Path, Txn,
+    Consistency, Path,
     client::{Client, Watcher},
-    node::Consistency,
     service::{Followed, Service},
+    tree::{CreateMode, EventKind, Filter, Op, OpError, Txn},
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;

@@ -6,10 +6,11 @@
 use std::{net::SocketAddr, path::Path as Directory, time::Duration};
 
 use quorate::{
-    ClusterId, Config, Limits, NodeId, Path,
+    ClusterId, Config, Consistency, NodeId, Path,
     client::Client as Handle,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::{Consistency, Role},
+    options::Limits,
+    status::Role,
     zookeeper::{Listener, ListenerOptions},
 };
 use tempfile::TempDir;

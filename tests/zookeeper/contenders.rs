@@ -8,7 +8,12 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use quorate::{Op, Txn, client::Session, node::Consistency, recipes::Layout};
+use quorate::{
+    Consistency,
+    client::Session,
+    service::Layout,
+    tree::{Op, Txn},
+};
 
 use crate::cluster::{Cluster, path};
 

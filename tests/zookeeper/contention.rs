@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate::recipes::Layout;
+use quorate::service::Layout;
 use tokio::task::JoinSet;
 use zookeeper_client::{Acls, Client, LockOptions, LockPrefix};
 

@@ -9,7 +9,11 @@ use std::{
     process::{Command, Output},
 };
 
-use quorate::{Acl, Lifetime, Stat, client::Client, node::Consistency};
+use quorate::{
+    Consistency,
+    client::Client,
+    tree::{Acl, Lifetime, Stat},
+};
 use tempfile::TempDir;
 use testkit::example;
 
@@ -60,7 +64,8 @@ fn check(client: &Client) {
     assert_ne!(acl.0, Acl::open(), "ann has a line of her own");
     // The script has created the numbers 0 to 5 here, and has deleted two of them.
     let prefix = quorate::Path::sequential_prefix("/busy/n-").expect("valid");
-    let next = client.create_sequential(prefix, "", quorate::CreateMode::PersistentSequential);
+    let next =
+        client.create_sequential(prefix, "", quorate::tree::CreateMode::PersistentSequential);
     let next = next.wait().expect("made");
     assert_eq!(next.path().map(|it| it.name()), Some("n-0000000006"), "it goes on counting");
 }

@@ -13,7 +13,7 @@ mod shared_holders;
 
 use std::{env, process::Command, sync::Arc};
 
-use quorate::recipes::Layout;
+use quorate::service::Layout;
 use tokio::task::JoinSet;
 
 use crate::{

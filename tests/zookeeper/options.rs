@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::zookeeper::{ConnectRequest, ConnectResponse};
+use quorate::internal::zookeeper::{ConnectRequest, ConnectResponse};
 use tempfile::TempDir;
 use testkit::{example, ports, wait::DEADLINE};
 use tokio::time::{sleep, timeout};

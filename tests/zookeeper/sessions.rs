@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::node::Consistency;
+use quorate::Consistency;
 use tokio::time::sleep;
 use zookeeper_client::{AddWatchMode, Client, Error, EventType};
 
@@ -104,7 +104,7 @@ impl Writes {
         // The linearizable read brings the view up to date.
         handle.exists(&path("/log"), Consistency::Linearizable).await.expect("read");
         let view = handle.view().await.expect("a view");
-        let (mut found, mut list) = (BTreeMap::new(), quorate::List::of(path("/log")));
+        let (mut found, mut list) = (BTreeMap::new(), quorate::tree::List::of(path("/log")));
         loop {
             let page = view.list(&list).expect("it is there");
             for child in page.children {

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Consistency, CreateMode, Error, Limits, Service, recipes::Layout};
+use quorate::{Consistency, Error, Service, options::Limits, service::Layout, tree::CreateMode};
 use testkit::wait::{self, DEADLINE};
 
 use crate::{

@@ -3,7 +3,7 @@
 //!
 //! A ZooKeeper read may be stale, so a client calls `sync` before it reads another member's write.
 
-use quorate::node::Consistency;
+use quorate::Consistency;
 use zookeeper_client::{
     Acl, Acls, AuthId, Client, CreateMode, Error, MultiReadResult, MultiWriteError, Permission,
 };
@@ -28,7 +28,7 @@ fn what_one_makes_all_see() {
         }
         let by_hand = cluster.handle(1);
         let prefix = quorate::Path::sequential_prefix("/a/n-").expect("valid");
-        let written = by_hand.create_sequential(prefix, "", quorate::CreateMode::Persistent);
+        let written = by_hand.create_sequential(prefix, "", quorate::tree::CreateMode::Persistent);
         let name = written.await.expect("created");
         assert_eq!(name.path(), Some(&path("/a/n-0000000003")), "one counter for all");
         one.create("/a/e", b"", &EPHEMERAL).await.expect("created");

@@ -21,7 +21,7 @@ fn watches_that_fire_once_fire_once() {
         assert_eq!(created.changed().await.event_type, EventType::NodeCreated);
         let (_, _, data) = zk.get_and_watch_data("/a").await.expect("read");
         let (_, _, children) = zk.get_and_watch_children("/a").await.expect("listed");
-        let mode = quorate::CreateMode::Persistent;
+        let mode = quorate::tree::CreateMode::Persistent;
         handle.create(&path("/a/b"), "", mode).await.expect("created");
         let event = children.changed().await;
         assert_eq!((event.event_type, &*event.path), (EventType::NodeChildrenChanged, "/a"));
@@ -47,7 +47,7 @@ fn watches_that_stay_tell_all_in_order() {
         zk.create("/p", b"", &PERSISTENT).await.expect("created");
         let mut one = zk.watch("/p", AddWatchMode::Persistent).await.expect("armed");
         let mut all = zk.watch("/p", AddWatchMode::PersistentRecursive).await.expect("armed");
-        let mode = quorate::CreateMode::Persistent;
+        let mode = quorate::tree::CreateMode::Persistent;
         let mut zxids = Vec::new();
         for change in ["/p/a", "/p/a/b", "/p/c"] {
             let written = handle.create(&path(change), "", mode).await.expect("created");

@@ -27,9 +27,9 @@ use quorate::Member;
 /// # }
 /// ```
 ///
-/// [`Health::alive`]: quorate::member::Health::alive
-/// [`Health::has_been_ready`]: quorate::member::Health::has_been_ready
-/// [`Health::ready`]: quorate::member::Health::ready
+/// [`Health::alive`]: quorate::driver::Health::alive
+/// [`Health::has_been_ready`]: quorate::driver::Health::has_been_ready
+/// [`Health::ready`]: quorate::driver::Health::ready
 pub fn probes(member: &Arc<Member>) -> Router {
     Router::new()
         .route("/alive", get(alive))

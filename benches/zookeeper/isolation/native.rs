@@ -7,11 +7,10 @@ use std::{
 };
 
 use quorate::{
-    Bytes, Client, CreateMode, Path, Service,
+    Bytes, Client, Path, Service,
     client::{Completion, Session},
-    node::Watch,
     tcp::Streams,
-    tree::{Children, Detail, Filter, List, Op, Txn},
+    tree::{Children, CreateMode, Detail, Filter, List, Op, Txn, Watch},
 };
 
 use super::Outcome;

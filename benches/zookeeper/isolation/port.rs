@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::zookeeper::{
+use quorate::internal::zookeeper::{
     AclEntry, CreateRequest, Id, OpCode, Request, SetDataRequest, WatchRequest, WatchedRequest,
 };
 

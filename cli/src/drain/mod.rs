@@ -12,8 +12,9 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Consistency, OpError, Path,
-    service::operating::{DrainScope, drain_marker},
+    Consistency, Path,
+    internal::operating::{DrainScope, drain_marker},
+    tree::OpError,
 };
 use serde_json::json;
 

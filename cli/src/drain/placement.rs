@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 
 use quorate::{
-    Acl, Bytes, Client, CreateMode, Error, Grant, Op, OpError, Path, Principal, Rights, Txn,
-    service::operating::{DrainScope, drain_markers},
+    Bytes, Client, Error, Path,
+    internal::operating::{DrainScope, drain_markers},
+    tree::{Acl, CreateMode, Grant, Op, OpError, Principal, Rights, Txn},
 };
 
 use super::is_within;

@@ -7,9 +7,9 @@
 use std::{fs, io, mem, path::Path};
 
 use quorate::{
-    ClusterId, Config, Limits, NodeId,
-    wal::{Fs as _, OsFs, is_store_file},
-    zookeeper::StoreBuilder,
+    ClusterId, Config, NodeId,
+    internal::{Fs as _, OsFs, is_store_file, zookeeper::StoreBuilder},
+    options::Limits,
 };
 
 use super::{

@@ -3,8 +3,9 @@
 use std::{collections::HashMap, time::Duration};
 
 use quorate::{
-    Acl, Lifetime, Path,
-    zookeeper::{ImportError, StatRecord, StoreBuilder},
+    Path,
+    internal::zookeeper::{ImportError, StatRecord, StoreBuilder},
+    tree::{Acl, Lifetime},
 };
 
 use super::importer::{

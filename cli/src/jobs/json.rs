@@ -1,8 +1,8 @@
 //! Jobs as JSON. Ids and tokens are strings, because many parsers round large numbers.
 
-use quorate::service::{
-    ScheduleEntry,
-    operating::{Run, outcome_name},
+use quorate::{
+    internal::operating::{Run, outcome_name},
+    service::ScheduleEntry,
 };
 use serde_json::{Value, json};
 

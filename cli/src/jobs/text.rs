@@ -4,9 +4,9 @@
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.
 
 use anstyle::{AnsiColor, Style};
-use quorate::service::{
-    ScheduleEntry,
-    operating::{Run, outcome_name},
+use quorate::{
+    internal::operating::{Run, outcome_name},
+    service::ScheduleEntry,
 };
 
 use super::terminal::{Row, Terminal};
@@ -122,7 +122,7 @@ pub(crate) fn share(job: &Job, claims: &[&Claim]) -> String {
 
 /// Returns the side of a read-write lock that a claim is for, which its znode's name shows.
 fn mode(claim: &Claim) -> &'static str {
-    let contender = quorate::service::operating::Contender::parse(claim.path.name());
+    let contender = quorate::internal::operating::Contender::parse(claim.path.name());
     if contender.is_some_and(|contender| contender.is_reader) { "read" } else { "write" }
 }
 

@@ -20,8 +20,8 @@ use std::{
 
 use quorate::{
     NodeId,
-    node::Status,
-    wal::{Fs as _, OsFs},
+    internal::{Fs as _, OsFs},
+    status::Status,
     zookeeper::ServerAddress,
 };
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use quorate::zookeeper::Monitor;
+use quorate::internal::zookeeper::Monitor;
 
 use super::{
     server::{

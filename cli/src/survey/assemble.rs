@@ -8,12 +8,13 @@
 use std::str;
 
 use quorate::{
-    Client, Consistency, Error, Path, Stat,
+    Client, Consistency, Error, Path,
     client::Completion,
-    service::operating::{
+    internal::operating::{
         Contender, Part, QueueKind, RESUME, Recipe, Run, SchedulePaths, is_group_member,
         partition_count, schedule_entries, upcoming_times,
     },
+    tree::Stat,
 };
 
 use super::{

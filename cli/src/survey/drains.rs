@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{
-    Acl, Client, Consistency, Error, List, Path,
-    service::operating::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force, drain_markers},
+    Client, Consistency, Error, Path,
+    internal::operating::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force, drain_markers},
+    tree::{Acl, List},
 };
 
 use super::{Instances, Job, index};

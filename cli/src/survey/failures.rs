@@ -10,8 +10,9 @@ use std::{
 };
 
 use quorate::{
-    Client, Error, Lifetime, Path, Stat,
-    service::operating::{FailedJob, LastFailure, RecentFailure},
+    Client, Error, Path,
+    internal::operating::{FailedJob, LastFailure, RecentFailure},
+    tree::{Lifetime, Stat},
 };
 
 use super::{Instances, Job, assemble::read_all, index::is_denied, instances::since};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{
-    Client, Consistency, Error, List, OpError, Path, Stat,
-    service::operating::{Contender, Part, RecentFailure, SCOPED_MARKER_PREFIX, is_placeholder},
-    tree::Child,
+    Client, Consistency, Error, Path,
+    internal::operating::{Contender, Part, RecentFailure, SCOPED_MARKER_PREFIX, is_placeholder},
+    tree::{Child, List, OpError, Stat},
 };
 
 use super::{Claim, failures::FailureZnode};

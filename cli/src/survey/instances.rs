@@ -9,9 +9,12 @@ use std::{
 };
 
 use quorate::{
-    Client, Consistency, Error, List, Path, SessionId,
-    client::ClientKind,
-    service::operating::{RecentFailure, SessionRecord, session_records},
+    Client, Consistency, Error, Path,
+    internal::{
+        ClientKind,
+        operating::{RecentFailure, SessionRecord, session_records},
+    },
+    tree::{List, SessionId},
 };
 
 use super::{Claim, index};

@@ -6,11 +6,10 @@ use std::{
 };
 
 use quorate::{
-    Path, SessionId, Stat, Zxid,
-    service::{
-        ScheduleEntry,
-        operating::{Run, is_placeholder},
-    },
+    Path, Zxid,
+    internal::operating::{Run, is_placeholder},
+    service::ScheduleEntry,
+    tree::{SessionId, Stat},
 };
 
 use super::{Problem, index::kazoo_mutex};

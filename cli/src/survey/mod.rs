@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Consistency, Path, Zxid, service::operating::FailedJob};
+use quorate::{Consistency, Path, Zxid, internal::operating::FailedJob};
 
 use self::index::Index;
 pub(crate) use self::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::service::{ScheduleOutcome, operating::RunOutcome};
+use quorate::{internal::operating::RunOutcome, service::ScheduleOutcome};
 
 use super::{Claim, Instances, Job, Kind, ScheduleState, failures::Failing};
 use crate::format;
@@ -221,7 +221,7 @@ const MESSAGE_CHARS: usize = 80;
 
 #[cfg(test)]
 mod tests {
-    use quorate::service::operating::Run;
+    use quorate::internal::operating::Run;
 
     use super::*;
 

@@ -118,7 +118,10 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
 
 #[test]
 fn a_cluster_whose_root_is_not_readable_is_healthy_and_can_be_restored() {
-    use quorate::{Acl, Client, Grant, Principal, Rights};
+    use quorate::{
+        Client,
+        tree::{Acl, Grant, Principal, Rights},
+    };
 
     let server = Server::start();
     let client = Client::connect([format!("127.0.0.1:{}", server.peer)]).start().expect("a client");

@@ -9,10 +9,10 @@ use std::{future::pending, process::Stdio, sync::mpsc, thread, time::Duration};
 
 use fixtures::cluster::Founders;
 use quorate::{
-    Client, Consistency, CreateMode, Path, Service,
-    recipes::Layout,
-    service::{FailurePolicy, operating::RecentFailure},
-    tree::{Quota, Rights},
+    Client, Consistency, Path, Service,
+    internal::operating::RecentFailure,
+    service::{FailurePolicy, Layout},
+    tree::{CreateMode, Quota, Rights},
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -110,9 +110,9 @@ fn a_subtree_above_the_limit_of_a_transaction_is_removed_in_steps() {
     for batch in 0..12 {
         let put = |key| {
             let path = format!("/leaked/{batch}/{key}").parse().expect("valid");
-            quorate::Op::Put { path, data: "".into() }
+            quorate::tree::Op::Put { path, data: "".into() }
         };
-        members[0].txn(quorate::Txn::all((0..1_000).map(put))).wait().expect("it fits");
+        members[0].txn(quorate::tree::Txn::all((0..1_000).map(put))).wait().expect("it fits");
     }
     let address = members[0].transport().local_addr().to_string();
     let remove = || quorate().args(["--connect", &address, "rm", "-r", "/leaked"]).output();

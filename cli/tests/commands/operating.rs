@@ -13,10 +13,9 @@ use std::{
 
 use fixtures::cluster::Founders;
 use quorate::{
-    CreateMode, Member, Path,
-    recipes::Layout,
-    service::Schedule,
-    tree::{Acl, Grant, Principal, Rights},
+    Member, Path,
+    service::{Layout, Schedule},
+    tree::{Acl, CreateMode, Grant, Principal, Rights},
 };
 use serde_json::Value;
 use tempfile::TempDir;

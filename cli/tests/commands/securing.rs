@@ -20,9 +20,9 @@ use std::{
 
 use fixtures::cluster::Founders;
 use quorate::{
-    Acl, Client, Consistency, CreateMode, DigestId, Identity, List, Member, Op, Path, Quota,
-    Service,
+    Client, Consistency, Member, Path, Service,
     service::{Schedule, Term},
+    tree::{Acl, CreateMode, DigestId, Identity, List, Op, Quota},
 };
 use serde_json::Value;
 use tempfile::TempDir;

@@ -121,7 +121,7 @@ impl Stored {
         self.members.push(builder.founders(&self.addresses[..3]).start().expect("it opens"));
     }
 
-    fn wait_for_all(&self, is_expected: impl Fn(quorate::node::Status) -> bool) {
+    fn wait_for_all(&self, is_expected: impl Fn(quorate::status::Status) -> bool) {
         for member in &self.members {
             wait::until("the status", || member.client().status().wait().is_ok_and(&is_expected));
         }

@@ -27,9 +27,9 @@ use quorate::{
     Bytes, ClusterId, Config, Member, NodeId, Now, Service,
     client::{Client, Clock, Completion},
     driver::{Host, Inbox, Storage},
+    internal::MemoryFs,
     options::Limits,
     store::{Batch, BoxError, Change, MemoryStore, Store},
-    wal::{MemoryFs, Wal},
 };
 use redb::{Database, ReadableTable as _, TableDefinition};
 use tempfile::TempDir;
@@ -186,7 +186,13 @@ fn cpu(time: Duration) -> Outcome {
 fn idle(days: u64) -> Outcome {
     let id = NodeId::new(1).ok_or("1 is an id")?;
     let cluster = ClusterId::named("idle");
-    let log = Wal::open(Arc::new(MemoryFs::new()), Path::new("data"), cluster, id)?;
+    let log = quorate::internal::open_wal(
+        Arc::new(MemoryFs::new()),
+        Path::new("data"),
+        cluster,
+        id,
+        Default::default(),
+    )?;
     for (name, storage) in [("store", Storage::from(MemoryStore::new())), ("log", log.into())] {
         // Longer ticks save time, and the log still gains two entries per second.
         let config = Config::founding(cluster, id, [id]).tick_interval(SECOND / 4);

@@ -25,13 +25,13 @@ pub enum GatewayRequest {
         /// The client's identities, as authenticated by the adapter.
         identities: Identities,
         /// The last zxid that the client has seen. A node that has not applied it rejects the
-        /// request with [`Behind`](crate::node::SubmitError::Behind).
+        /// request with [`Behind`](crate::error::SubmitError::Behind).
         seen: Zxid,
     },
     /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
     ///
     /// A client may attach its own session again to replace its identities. That fails with
-    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile. Once
+    /// [`OpError::Moved`](crate::tree::OpError::Moved) if another client has attached it meanwhile. Once
     /// the member has sent [`GatewayAnswer::Over`], however, the request counts as that of a new
     /// client, and takes the session back. An adapter must therefore wait for the response before
     /// it sends the client's next write, and discard that write on `Over`. Otherwise the write

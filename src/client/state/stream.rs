@@ -25,7 +25,7 @@ pub struct Changes {
     /// The zxid of the transaction. Pass it to a later watch to resume from here.
     pub zxid: Zxid,
     /// The events that match the watch. Empty in a progress notification, which confirms that all
-    /// events up to `zxid` were delivered ([`Watch::progress_ticks`](crate::node::Watch)).
+    /// events up to `zxid` were delivered ([`Watch::progress_ticks`](crate::tree::Watch)).
     pub events: Vec<Event>,
 }
 

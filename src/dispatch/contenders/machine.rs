@@ -12,7 +12,7 @@ use crate::{
     request::{Caller, Watch},
 };
 
-/// A sans-IO state machine of `crate::recipes`, with the handles that it reports to.
+/// A sans-IO state machine of `crate::node::recipes`, with the handles that it reports to.
 #[derive(Debug)]
 pub(super) enum Machine {
     /// A contender that a call waits for, or that holds its lock.

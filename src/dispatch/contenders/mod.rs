@@ -1,6 +1,6 @@
 //! Runs the contenders for locks and elections, and the observers of elections.
 //!
-//! These are sans-IO state machines of `crate::recipes`. A [`Runner`] drives one [`Machine`]: it
+//! These are sans-IO state machines of `crate::node::recipes`. A [`Runner`] drives one [`Machine`]: it
 //! feeds the machine responses and events, and performs the machine's actions on the endpoint.
 //!
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,

@@ -115,7 +115,7 @@ fn merged_followers_keep_the_watch_with_the_older_snapshot() {
 #[test]
 fn a_follower_whose_load_has_failed_tries_again_at_the_next_tick() {
     let mut pair = Pair::new();
-    pair.follows.load_failed(1, crate::node::RequestError::NoLeader.into());
+    pair.follows.load_failed(1, crate::request::RequestError::NoLeader.into());
     assert!(pair.follows.waits_for_a_tick());
     pair.follows.tick(&mut pair.link, &mut pair.routes);
     // A retry begins with a barrier, unless there is no leader to complete one. Either counts.

@@ -89,16 +89,16 @@ impl HostBuilder {
     ///   once all of them vote. Then change that server to [`Config::founding`], so that it cannot
     ///   restore the backup again if it loses its storage.
     ///
-    /// The transport and [`Host::id`] use only numbers. The [status](crate::node::Status) and the
+    /// The transport and [`Host::id`] use only numbers. The [status](crate::status::Status) and the
     /// calls that change the membership use member ids, and
-    /// [`Status::member_id`](crate::node::Status::member_id) looks up that of a server.
+    /// [`Status::member_id`](crate::status::Status::member_id) looks up that of a server.
     ///
     /// Storage that is damaged, was rolled back or belongs to a removed member is never erased. The
     /// host ends or does not open; move the storage away, and start again. A server that was
     /// removed with [`Client::remove`](crate::Client::remove) is not added again automatically,
     /// but a configured one that was demoted may be promoted again.
     ///
-    /// The [configured members](crate::ConfigBuilder::configured_members) are the servers that
+    /// The [configured members](crate::options::ConfigBuilder::configured_members) are the servers that
     /// should vote. They default to the founders, so list them on a server that has
     /// [joined](Config::joining) later.
     pub fn self_healing(mut self) -> Self {

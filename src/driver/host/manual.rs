@@ -73,7 +73,7 @@ impl Host {
     /// Queues a message from member `from` for the next turn.
     ///
     /// The message is dropped if the [`inbox`](Self::inbox) is full, and is rejected and counted in
-    /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe. Never
+    /// the [status](crate::status::Status::refused_frames) if it is invalid. Both are safe. Never
     /// pass the messages of a worker, because the node would trust the worker like a member.
     pub fn step(&self, from: NodeId, message: Bytes) {
         self.inbox.deliver(from, message);

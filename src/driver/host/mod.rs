@@ -249,13 +249,6 @@ impl Host {
         self.disk.submit(Job::ChoreDone(done.0));
     }
 
-    /// The old name of [`background_task_done`](Self::background_task_done).
-    #[deprecated(since = "0.2.0", note = "renamed to `background_task_done`")]
-    #[doc(hidden)]
-    pub fn housework_done(&mut self, done: BackgroundTaskDone) {
-        self.background_task_done(done);
-    }
-
     /// Returns a client without identities, which has the permissions that ACLs grant to everyone.
     /// See [`client`](crate::client).
     pub fn client(&self) -> Client {

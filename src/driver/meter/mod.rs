@@ -23,8 +23,9 @@ use crate::{
     client::mailbox::Mailbox,
     driver::{Link, SystemClock, Traffic, Transport},
     id::NodeId,
-    node::{Node, Output, Ready, RequestError, Role, SnapshotWrite, Status, SubmitError, Write},
+    node::{Node, Output, Ready, Role, SnapshotWrite, Status, Write},
     op::OpError,
+    request::{RequestError, SubmitError},
     task::Clock,
 };
 

@@ -26,11 +26,7 @@ pub use self::{
     store_dir::{OpenStore, StoreDir},
     supervisor::{Action, JoinReason, Opening, Role, Stop, StoreAction, StoreFacts, Supervisor},
 };
-use crate::{
-    config::ConfigBuilder,
-    id::NodeId,
-    node::{Ended, Status, bootstrap_check},
-};
+use crate::{config::ConfigBuilder, id::NodeId, node::bootstrap_check};
 
 /// The `slog` tag of the log record of a bootstrap, by which the command line recognizes it.
 pub const BOOTSTRAP_TAG: &str = bootstrap_check::BOOTSTRAP_TAG;
@@ -54,21 +50,6 @@ pub fn server(id: NodeId) -> u64 {
 /// Returns whether two member ids belong to one server.
 pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
     server(one) == server(other)
-}
-
-/// Returns whether a member that has stopped for this reason, and has no cluster state, must rejoin
-/// under a new id.
-///
-/// Only earlier releases of the command line, which have no supervisor, call this. It exists so
-/// that they still compile against this release of the library.
-pub fn needs_new_id(ended: &Ended) -> bool {
-    ended.rejects_id()
-}
-
-/// Returns whether a founder must be reopened as a member that joins, because its peers have a
-/// cluster that it has not founded. Only release 0.5 of the command line calls this.
-pub fn must_join(status: &Status) -> bool {
-    status.is_late_founder
 }
 
 /// Returns a new member id for the server of `id`. If the result happens to be an id that was used

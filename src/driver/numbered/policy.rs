@@ -55,12 +55,6 @@ impl Controller {
         Self { client, change: None }
     }
 
-    /// Chooses the next change and [carries it out](Self::carry_out). This method exists for
-    /// earlier releases of the command line, which can be built with this library.
-    pub fn update(&mut self, status: &Status, peers: &Peers) -> Option<Change> {
-        self.carry_out(next_change(status, peers))
-    }
-
     /// Starts `next`, unless a change is in flight. Returns the previous one if it has just
     /// succeeded.
     pub fn carry_out(&mut self, next: Option<Change>) -> Option<Change> {

@@ -169,7 +169,7 @@ impl StoreDir {
 
     fn open_as(&mut self, id: NodeId) -> Result<OpenStore, WalError> {
         let fs = Arc::clone(&self.fs);
-        let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, (self.options)())?;
+        let (wal, restored) = Wal::open_on(fs, &self.path, self.cluster, id, (self.options)())?;
         Ok(OpenStore { id, log: Log::Wal(Box::new(wal)), restored })
     }
 

@@ -19,9 +19,9 @@ use crate::{
     client::Client,
     id::NodeId,
     namespace::View,
-    node::Consistency,
     op::{Check, Guard, Op, Txn, reserved},
     path::Path,
+    request::Consistency,
     task::Notify,
     time::as_micros,
 };

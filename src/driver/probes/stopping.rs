@@ -14,8 +14,9 @@ use crate::{
     client::Client,
     id::NodeId,
     mutant::Mutant,
-    node::{Consistency, Status, Waiting},
+    node::{Status, Waiting},
     op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
+    request::Consistency,
     task::Until,
 };
 

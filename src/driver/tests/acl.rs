@@ -8,9 +8,11 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
-    Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Secret, View,
     client::{Changes, Completion, SessionKey, Watcher},
-    node::Consistency::Linearizable,
+    id::Secret,
+    namespace::View,
+    op::{Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights},
+    request::Consistency::Linearizable,
 };
 
 const HASH: &str = "hash-that-nobody-may-see";
@@ -127,7 +129,7 @@ fn a_handle_has_the_permissions_of_its_identities() {
 
 /// Converts the error of a view to that of a request.
 fn op(error: OpError) -> Error {
-    crate::node::RequestError::Op(error).into()
+    crate::request::RequestError::Op(error).into()
 }
 
 /// Runs the hosts for 100 ms, and returns the watcher's next changes, if there are any.

@@ -7,8 +7,9 @@ use std::path::Path as FsPath;
 
 use super::*;
 use crate::{
-    Limits, Secret,
     client::{Completion, Written},
+    config::Limits,
+    id::Secret,
     node::{DiskFault, Ended},
     wal::{Fault, Fs, MemoryFs, Wal, WalOptions},
 };
@@ -26,7 +27,7 @@ pub(super) fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
     options.entropy = Some(entropy);
     options.segment_bytes = 64 << 10;
     let (fs, cluster): (Arc<dyn Fs>, _) = (Arc::new(fs.clone()), ClusterId::named("testbed"));
-    let opened = Wal::open_with(fs, FsPath::new(DIR), cluster, id(n), options);
+    let opened = Wal::open_on(fs, FsPath::new(DIR), cluster, id(n), options);
     let (wal, restored) = opened.expect("the store opens");
     (Log::Wal(Box::new(wal)), restored)
 }

@@ -226,5 +226,5 @@ fn a_sequential_create_numbers_whatever_the_mode() {
         // The sequence number has ten digits.
         assert!(name.len() == "/n-".len() + 10, "{name}");
     }
-    assert_eq!(path("/").join(""), Err(crate::PathError::EmptyName));
+    assert_eq!(path("/").join(""), Err(crate::path::PathError::EmptyName));
 }

@@ -7,8 +7,9 @@
 
 use super::*;
 use crate::{
-    Identities, Secret,
     client::{GatewayAnswer, GatewayEvent, GatewayRequest, Lease},
+    id::Secret,
+    op::Identities,
 };
 
 const TTL: Duration = Duration::from_secs(3);

@@ -36,11 +36,13 @@ use testkit::executor::Polled;
 
 use super::*;
 use crate::{
-    Boot, Check, ClusterId, Config, CreateMode, Filter, Guard, LimitName, List, NodeId, Now, Op,
-    OpError, Path, StoreId, Txn, Zxid,
+    ClusterId, Config, NodeId, Now, Path, Zxid,
     client::{Client, Error, Session},
-    node::{Consistency, Detach, RequestError, Restored, Role, SubmitError},
+    id::{Boot, StoreId},
+    node::{Restored, Role},
+    op::{Check, CreateMode, Filter, Guard, LimitName, List, Op, OpError, Txn},
     recipes::{Layout, State},
+    request::{Consistency, Detach, RequestError, SubmitError},
     store::MemoryStore,
     task::Clock,
 };
@@ -54,12 +56,12 @@ fn path(text: &str) -> Path {
 }
 
 /// Returns limits with which no request times out in real time, even with a tick of 10 ms.
-fn patient_limits() -> crate::Limits {
-    crate::Limits { request_ticks_max: 12_000, ..crate::Limits::default() }
+fn patient_limits() -> crate::config::Limits {
+    crate::config::Limits { request_ticks_max: 12_000, ..crate::config::Limits::default() }
 }
 
 /// Returns the configuration of member 1 as the only voter, which bootstraps without a wait.
-fn sole_founder() -> crate::ConfigBuilder {
+fn sole_founder() -> crate::config::ConfigBuilder {
     Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true)
 }
 
@@ -79,14 +81,16 @@ impl Testbed {
     }
 
     /// Like `new`, with the configuration of each host changed by `set`.
-    pub(crate) fn configured(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+    pub(crate) fn configured(
+        set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
+    ) -> Self {
         let mut testbed = Self::unturned(set);
         testbed.run(Duration::from_secs(3));
         testbed
     }
 
     /// Returns three hosts at time 0, before their first turn.
-    fn unturned(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+    fn unturned(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
         let board = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let hosts = (1..=3).map(|n| Some(host_with(n, &board, &now, set))).collect();
@@ -103,14 +107,14 @@ impl Testbed {
     }
 
     /// Returns only the first host, which has no transport and has not been turned.
-    fn of_one(config: crate::ConfigBuilder, set: fn(HostBuilder) -> HostBuilder) -> Self {
+    fn of_one(config: crate::config::ConfigBuilder, set: fn(HostBuilder) -> HostBuilder) -> Self {
         Self::of_one_on(MemoryStore::new(), config, set)
     }
 
     /// Like `of_one`, on the given storage.
     fn of_one_on(
         storage: impl Into<Storage>,
-        config: crate::ConfigBuilder,
+        config: crate::config::ConfigBuilder,
         set: impl FnOnce(HostBuilder) -> HostBuilder,
     ) -> Self {
         let now = Arc::new(Mutex::new(Duration::ZERO));
@@ -128,7 +132,7 @@ impl Testbed {
     }
 
     /// Returns a cluster of one voter, once it is ready.
-    fn sole_voter(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+    fn sole_voter(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
         Self::of_one(set(sole_founder()), |builder| builder).ready()
     }
 
@@ -215,7 +219,7 @@ fn host_with(
     n: u64,
     board: &MemoryNetwork,
     now: &Arc<Mutex<Duration>>,
-    set: impl FnOnce(crate::ConfigBuilder) -> crate::ConfigBuilder,
+    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
 ) -> Host {
     let boot = Boot { counter: 1, nonce: n };
     let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
@@ -228,7 +232,7 @@ fn host_on(
     n: u64,
     board: &MemoryNetwork,
     now: &Arc<Mutex<Duration>>,
-    set: impl FnOnce(crate::ConfigBuilder) -> crate::ConfigBuilder,
+    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
 ) -> Host {
     host_in(Inbox::new(), store, n, (board, now), set)
 }
@@ -239,7 +243,7 @@ fn host_in(
     (log, restored): (Log, Restored),
     n: u64,
     (board, now): (&MemoryNetwork, &Arc<Mutex<Duration>>),
-    set: impl FnOnce(crate::ConfigBuilder) -> crate::ConfigBuilder,
+    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
 ) -> Host {
     let config = Config::founding(ClusterId::named("testbed"), id(n), [1, 2, 3].map(id))
         .found_at_once(true)

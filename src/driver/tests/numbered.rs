@@ -10,11 +10,11 @@ use std::{collections::BTreeSet, io, path::Path as FsPath};
 
 use super::*;
 use crate::{
-    Lineage,
     driver::numbered::{
         self, Action, Addresses, Change, Connection, Controller, Ensemble, MODULUS, Opening, Stop,
         StoreAction, StoreDir, StoreFacts, StoreState, Supervisor,
     },
+    id::Lineage,
     node::{Ended, MemberEntry, Node, Status},
     wal::{Fs, Keep, MemoryFs},
 };
@@ -353,7 +353,7 @@ fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
 }
 
 /// Returns the configuration of the first of three servers, with the backup of another cluster.
-fn restoring_server() -> crate::ConfigBuilder {
+fn restoring_server() -> crate::config::ConfigBuilder {
     let mut old = Testbed::sole_voter(|config| config);
     let backup: Vec<_> = old.host(1).node().image().chunks().collect();
     let config = Config::restoring(ClusterId::named("testbed"), id(1), [id(1)], backup);

@@ -9,7 +9,8 @@ use std::{
 
 use super::*;
 use crate::{
-    Identities, Limits,
+    config::Limits,
+    op::Identities,
     wal::{Fault, MemoryFs, Wal},
 };
 
@@ -129,7 +130,7 @@ fn wal(fs: &MemoryFs) -> (Wal, Restored) {
 type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce() + Send>>>>;
 
 /// Returns a sole voter whose disk jobs wait in the returned list.
-fn with_disk_jobs(fs: &MemoryFs, config: crate::ConfigBuilder) -> (Testbed, Jobs) {
+fn with_disk_jobs(fs: &MemoryFs, config: crate::config::ConfigBuilder) -> (Testbed, Jobs) {
     let jobs = Jobs::default();
     let queue = Arc::clone(&jobs);
     let spawn = move |job| queue.lock().unwrap().push(job);
@@ -144,7 +145,7 @@ fn run_jobs(jobs: &Jobs) {
 }
 
 /// Returns a sole founder that takes a snapshot, in several chunks, after a write of 10,000 bytes.
-fn with_early_snapshots() -> crate::ConfigBuilder {
+fn with_early_snapshots() -> crate::config::ConfigBuilder {
     let limits = Limits::default();
     sole_founder().limits(Limits { snapshot_log_bytes: 4_096, snapshot_chunk_bytes: 512, ..limits })
 }

@@ -6,8 +6,10 @@
 
 use super::*;
 use crate::{
-    Identities, Limits, Secret, SessionId,
     client::{GatewayRequest, call::Call},
+    config::Limits,
+    id::{Secret, SessionId},
+    op::Identities,
     remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
     request::{
         AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Detach, Read, ReadOp,
@@ -35,7 +37,7 @@ impl Server {
     }
 
     /// Returns a sole voter to which `OWNER` and `OTHER` are connected.
-    fn connected(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
+    fn connected(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
         let mut server = Self::on(Testbed::sole_voter(set));
         server.connect(OWNER);
         server.connect(OTHER);

@@ -10,8 +10,8 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
-    Limits,
     client::{Completion, LeaseState},
+    config::Limits,
     store::MemoryStore,
 };
 

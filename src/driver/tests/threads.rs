@@ -181,7 +181,7 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
         let line = board.connect(id, inbox.clone());
         let fs: Arc<dyn Fs> = Arc::new(disks[id.as_u64() as usize - 1].clone());
         let (dir, options) = (FsPath::new("/data"), WalOptions::default());
-        let opened = Wal::open_with(fs, dir, ClusterId::named("testbed"), id, options);
+        let opened = Wal::open_on(fs, dir, ClusterId::named("testbed"), id, options);
         let (wal, restored) = opened.expect("it opens");
         let log = Log::Wal(Box::new(wal));
         let config = config.build().expect("in range");
@@ -465,7 +465,7 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
 #[test]
 fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let root = tempfile::tempdir().expect("a directory");
-    let start = |config: crate::ConfigBuilder, dir: &str| {
+    let start = |config: crate::config::ConfigBuilder, dir: &str| {
         let (config, inbox) = (config.build().expect("valid"), Inbox::new());
         let line = MemoryNetwork::new().connect(id(1), inbox.clone());
         let host = Host::open(config, &root.path().join(dir), line, inbox).expect("opens");
@@ -496,7 +496,10 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
         let conflict = crate::node::Conflict { address: "peer:7001".into(), lineage: None };
         drop(new.client().on_node(|node| node.set_conflict(Some(conflict))));
         let refused = new.client().set(&path("/7"), "split", None).wait();
-        assert!(matches!(refused, Err(Error::Submit(crate::node::SubmitError::Conflict { .. }))));
+        assert!(matches!(
+            refused,
+            Err(Error::Submit(crate::request::SubmitError::Conflict { .. }))
+        ));
     }
     new.stop();
     let again = start(founding("new"), "new");
@@ -545,7 +548,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         let cluster = ClusterId::named("testbed");
         let open = || {
             let options = WalOptions::default();
-            Wal::open_with(Arc::new(fs.clone()), FsPath::new("/data"), cluster, id(1), options)
+            Wal::open_on(Arc::new(fs.clone()), FsPath::new("/data"), cluster, id(1), options)
         };
         let context = HostContext::new(Inbox::new());
         let joining = Config::joining(cluster, id(1)).build().expect("valid");

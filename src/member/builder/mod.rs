@@ -462,7 +462,7 @@ impl Builder {
 
     /// Lets remote clients with this identity bypass ACLs, take backups and change the membership.
     /// Each call adds one. There is no superuser by default.
-    pub fn superuser(mut self, identity: crate::Identity) -> Self {
+    pub fn superuser(mut self, identity: crate::op::Identity) -> Self {
         self.transport.superusers.push(identity);
         self
     }

@@ -1,7 +1,10 @@
 //! Options of the `Builder` that overlap, where one must not erase another.
 
 use super::*;
-use crate::{DigestId, Identity, member::tests::anchored::InMemory};
+use crate::{
+    member::tests::anchored::InMemory,
+    op::{DigestId, Identity},
+};
 
 #[test]
 fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_they_set() {

@@ -35,9 +35,10 @@ use crate::{
     client::{self, Client, Completion, local::LocalCall},
     config::{Config, ConfigBuilder},
     driver::{Host, HostError, Log, PlaceholderEndpoint},
-    node::{Consistency, Ended, FinalState, Node, OwnerReport, PermitRequest, Restored, Status},
+    node::{Ended, FinalState, Node, OwnerReport, PermitRequest, Restored, Status},
     op::{Identities, Stat},
     path::Path,
+    request::Consistency,
     wal::WalError,
 };
 

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
 use super::*;
-use crate::{Identities, Limits};
+use crate::{config::Limits, op::Identities};
 
 /// An anchor in memory. Its clones share the record.
 #[derive(Clone, Default)]

@@ -9,7 +9,7 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
-    ConfigBuilder,
+    config::ConfigBuilder,
     driver::Driver,
     store::MemoryStore,
     tcp::{

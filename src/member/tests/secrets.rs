@@ -8,14 +8,16 @@ use bytes::Bytes;
 
 use super::*;
 use crate::{
-    Acl, Client, DigestId, EntryKind, Grant, Identities, Identity, LogEntry, Op, Principal, Rights,
-    Secret, Service, Txn,
+    Client, Service,
     driver::{Driver, MemoryNetwork, Storage},
+    id::Secret,
     node::{Node, Request},
+    op::{Acl, DigestId, Grant, Identities, Identity, Op, Principal, Rights, Txn},
     remote::{ClientPayload, Password},
     store::{Change, MemoryStore},
     tcp::{ClusterSecret, TcpOptions},
     wal::{MemoryFs, Wal},
+    wire::{EntryKind, LogEntry},
 };
 
 /// Fails if the output has one of the secrets, as text or as a list of bytes.
@@ -118,8 +120,16 @@ fn requests_and_storage_hide_secrets() {
         Config::founding(ClusterId::named("tests"), id, [id]).found_at_once(true).build().unwrap()
     };
     let fs = MemoryFs::default();
-    let open =
-        || Wal::open(Arc::new(fs.clone()), "/data".as_ref(), config().cluster(), id).unwrap();
+    let open = || {
+        Wal::open_on(
+            Arc::new(fs.clone()),
+            "/data".as_ref(),
+            config().cluster(),
+            id,
+            Default::default(),
+        )
+        .unwrap()
+    };
     let store = MemoryStore::default();
     for storage in [Storage::from(open()), store.clone().into()] {
         let inbox = Inbox::new();
@@ -159,13 +169,13 @@ fn certificates_hide_their_key() {
 #[cfg(feature = "zookeeper")]
 fn the_records_and_connections_of_zookeeper_hide_secrets() {
     use crate::zookeeper::{
-        Connection, ConnectionOptions, Listener, ListenerOptions, Watches,
-        proto::{self, AclEntry, AuthPacket, ConnectRequest, ConnectResponse, Id, SaslRecord},
+        self, AclEntry, AuthPacket, ConnectRequest, ConnectResponse, Connection, ConnectionOptions,
+        Id, Listener, ListenerOptions, SaslRecord, Watches,
     };
 
     let credentials = format!("ann:{PASSWORD}");
     let digest = format!("ann:{}", user().hash());
-    let auth = proto::Request::Auth(AuthPacket {
+    let auth = zookeeper::Request::Auth(AuthPacket {
         kind: 0,
         scheme: "digest",
         auth: Some(credentials.as_bytes()),

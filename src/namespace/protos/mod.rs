@@ -235,7 +235,7 @@ pub(super) fn path(bytes: &[u8]) -> Option<Path> {
     Path::from_bytes(bytes).ok()
 }
 
-/// [`CreateMode::TTL_MAX`](crate::CreateMode::TTL_MAX) in milliseconds.
+/// [`CreateMode::TTL_MAX`](crate::tree::CreateMode::TTL_MAX) in milliseconds.
 const TTL_MS_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ fn a_full_quota_does_not_prevent_a_rescue_and_applies_after_it() {
     let mut fixture = Fixture::new();
     // The survivor gets the lineage that `start_at` names as the predecessor. The root alone fills
     // the quota.
-    fixture.ns.begin_lineage(crate::StoreId::from_bytes([6; 16]));
+    fixture.ns.begin_lineage(crate::id::StoreId::from_bytes([6; 16]));
     let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
     fixture.plain(Op::SetQuota { path: Path::root(), quota }).result.unwrap();
 

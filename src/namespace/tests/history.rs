@@ -18,7 +18,7 @@ fn an_event_includes_the_old_and_new_contents_on_request() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "1", CreateMode::Persistent));
     fixture.plain(create("/a/b", "", CreateMode::Persistent));
-    let data = |content: &Option<Box<crate::Content>>| {
+    let data = |content: &Option<Box<crate::op::Content>>| {
         content.as_ref().map(|content| (content.data.clone(), content.stat.version))
     };
     let (one, two) = (Some((Bytes::from("1"), 0)), Some((Bytes::from("2"), 1)));
@@ -52,7 +52,7 @@ fn an_acl_change_is_an_event_of_the_znode_and_not_of_its_parent() {
     fixture.plain(Op::SetAcl { path: path("/a"), acl, version: None });
     let event = newest(&fixture.ns, Detail::BeforeAndAfter);
     assert_eq!(event.kind, EventKind::AclChanged);
-    let aversion = |content: Option<Box<crate::Content>>| content.unwrap().stat.aversion;
+    let aversion = |content: Option<Box<crate::op::Content>>| content.unwrap().stat.aversion;
     assert_eq!((aversion(event.before.clone()), aversion(event.after.clone())), (0, 1));
     for (filter, sees) in [
         (Filter::Node(path("/a")), true),
@@ -156,7 +156,7 @@ fn a_diff_lists_each_znode_once() {
     assert_eq!(back[3], (made, DifferenceKind::Deleted));
     assert_eq!(told(from, from), []);
     let first = past.diff(from, past.newest()).unwrap().next().unwrap();
-    let version = |content: Option<crate::Content>| content.map(|it| it.stat.version);
+    let version = |content: Option<crate::op::Content>| content.map(|it| it.stat.version);
     assert_eq!((version(first.before), version(first.after)), (Some(0), Some(2)));
 }
 

@@ -100,7 +100,7 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
         // The second argument is the wall clock, which a restored cluster adds to its zxid. An
         // absurd value must not exhaust the zxids.
         ns.begin_entry(0, u64::MAX);
-        ns.begin_lineage(crate::StoreId::from_bytes([byte; 16]));
+        ns.begin_lineage(crate::id::StoreId::from_bytes([byte; 16]));
         ns = ns.into_restored(RestoreKind::Backup).unwrap();
     }
     // The newest 64 are kept.
@@ -136,7 +136,7 @@ fn the_first_entry_begins_the_lineage() {
     assert_eq!(restored(&fixture.ns, 9).lineage(), Lineage::NONE);
     let pin = |store| Command::PinStore {
         node: NodeId::new(1).unwrap(),
-        store: crate::StoreId::from_bytes([store; 16]),
+        store: crate::id::StoreId::from_bytes([store; 16]),
     };
     let before = fixture.ns.state.digest();
     fixture.ns.apply(pin(7));

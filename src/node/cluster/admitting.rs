@@ -14,9 +14,10 @@ use bytes::Bytes;
 use crate::{
     id::NodeId,
     node::{
-        Conflict, Node, SubmitError, Waiting,
+        Conflict, Node, Waiting,
         admission::{Action, Admission, Context, removal_notice},
     },
+    request::SubmitError,
 };
 #[cfg(feature = "driver")]
 use crate::{node::Findings, wire::Body};

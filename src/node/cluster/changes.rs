@@ -8,7 +8,8 @@ use bytes::Bytes;
 use crate::{
     consensus::{ChangeError, MembershipChange},
     id::NodeId,
-    node::{Ended, MembershipError, Node, Output, RequestError, StepError, Ticket, Unknown},
+    node::{Ended, Node, Output, StepError, Ticket},
+    request::{MembershipError, RequestError, Unknown},
     wire::{Body, ChangeAsk, ChangeRefusal},
 };
 

@@ -66,11 +66,11 @@ impl Node {
 
     /// Returns the error for a request that the node cannot accept because it is blocked.
     #[cfg(feature = "driver")]
-    pub(crate) fn blocked_error(&self) -> crate::node::SubmitError {
+    pub(crate) fn blocked_error(&self) -> crate::request::SubmitError {
         if self.disk.is_out_of_space() {
-            crate::node::SubmitError::DiskFull
+            crate::request::SubmitError::DiskFull
         } else {
-            crate::node::SubmitError::DiskHangs { waited: self.disk.blocked_for() }
+            crate::request::SubmitError::DiskHangs { waited: self.disk.blocked_for() }
         }
     }
 

@@ -26,6 +26,6 @@ pub(super) mod numbered;
 pub(super) mod order;
 pub(super) mod owner;
 pub(super) mod peers;
-pub(super) mod releases;
+pub(crate) mod releases;
 pub(super) mod restore;
 pub(super) mod ties;

@@ -9,10 +9,8 @@ impl Status {
     /// Returns the best voter to take over from the leader, other than those in `excluded`.
     ///
     /// The leader accepts no writes during a transfer, so a voter that is known to be unreachable
-    /// is never chosen. This is public only for the command line, and is exempt from semantic
-    /// versioning.
-    #[doc(hidden)]
-    pub fn next_leader(&self, excluded: &BTreeSet<NodeId>) -> Option<NodeId> {
+    /// is never chosen.
+    pub(crate) fn next_leader(&self, excluded: &BTreeSet<NodeId>) -> Option<NodeId> {
         let mut candidates = Vec::new();
         for (&id, member) in &self.members {
             // The state of a connection may be a second old, so a synced voter counts as reachable

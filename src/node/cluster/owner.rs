@@ -10,7 +10,8 @@ use std::time::Duration;
 use crate::node::{Conflict, Recorded};
 use crate::{
     id::NodeId,
-    node::{Node, SubmitError, replication::suspension::Suspension},
+    node::{Node, replication::suspension::Suspension},
+    request::SubmitError,
 };
 
 /// The state that the owner of a node has set. It stays empty in a node without such an owner.

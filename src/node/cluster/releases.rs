@@ -11,8 +11,9 @@ use crate::{
     command::Command,
     config::{NEW_HISTORY_BYTES, Parameters},
     id::{Lineage, NodeId},
-    node::{Node, SubmitError, Waiting},
+    node::{Node, Waiting},
     release::Release,
+    request::SubmitError,
 };
 
 /// The releases that peers have announced during this boot.
@@ -30,7 +31,7 @@ struct Supported {
     since_tick: u64,
 }
 
-/// A pending upgrade of the cluster. See [`Status::upgrade`](crate::node::Status::upgrade).
+/// A pending upgrade of the cluster. See [`Status::upgrade`](crate::status::Status::upgrade).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Upgrade {

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::node::{Node, SubmitError, reporting::elections::Cause};
+use crate::{
+    node::{Node, reporting::elections::Cause},
+    request::SubmitError,
+};
 
 /// The events that a node has counted since it was opened.
 #[derive(Debug)]

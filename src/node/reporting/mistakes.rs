@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// A mistake in the loop that drives a [`Node`] or a `Host`, as reported in
-/// [`Status::mistakes`](crate::node::Status::mistakes) and in the log.
+/// [`Status::mistakes`](crate::status::Status::mistakes) and in the log.
 ///
 /// The `Display` output includes the remedy. A host also lists it in `Health::warnings`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,8 +6,8 @@ pub(super) mod basic_status;
 pub(super) mod certificates;
 #[cfg(feature = "metrics")]
 pub(super) mod counts;
-pub(super) mod elections;
-pub(super) mod mistakes;
-pub(super) mod readiness;
-pub(super) mod status;
-pub(super) mod waiting;
+pub(crate) mod elections;
+pub(crate) mod mistakes;
+pub(crate) mod readiness;
+pub(crate) mod status;
+pub(crate) mod waiting;

@@ -53,7 +53,7 @@ pub struct Status {
     /// these are the earlier clusters in its record, whether or not their tree was kept.
     pub predecessors: Vec<Lineage>,
     /// The voters according to this member's configuration, which may differ from `members`. See
-    /// [`configured_members`](crate::ConfigBuilder::configured_members).
+    /// [`configured_members`](crate::options::ConfigBuilder::configured_members).
     pub configured: BTreeSet<NodeId>,
     /// The configured members that are not in the cluster, and have reported that they are empty
     /// and waiting to be added. Only the leader probes them.
@@ -131,9 +131,8 @@ pub struct Status {
     pub(crate) has_remote_clients: bool,
     /// Whether the member leads two voters, and the other one could go on alone by a tie-break.
     pub(crate) partner_can_claim: bool,
-    /// The latest losses of a leader, oldest first. Only for the command line.
-    #[doc(hidden)]
-    pub elections: Vec<Election>,
+    /// The latest losses of a leader, oldest first.
+    pub(crate) elections: Vec<Election>,
     /// The subset of `warnings` that comes from the node itself, and not from its owner.
     pub(crate) own_warnings: Vec<String>,
     /// The reason why this member's tree does not count as recent. The member is not ready while

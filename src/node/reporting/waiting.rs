@@ -25,7 +25,7 @@ pub enum Waiting {
     /// their cluster if it is already running.
     Unlisted(Vec<NodeId>),
     /// This founder listens for members of an existing cluster before it bootstraps. See
-    /// [`found_at_once`](crate::ConfigBuilder::found_at_once).
+    /// [`found_at_once`](crate::options::ConfigBuilder::found_at_once).
     Calls,
     /// This founder does not bootstrap, because the given member belongs to an existing cluster.
     /// Join that cluster. To give it up instead, stop its members and empty all directories.
@@ -39,7 +39,7 @@ pub enum Waiting {
     /// A damaged tail was truncated from the log, and there is no leader to catch up with: this is
     /// the only voter, or there has been no leader for ten election timeouts. Start the members
     /// that are down. If too many voters are in this state to elect a leader, see
-    /// [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail).
+    /// [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail).
     CutTail,
     /// A disk write has taken longer than an election timeout. The node pauses until it completes,
     /// and the other members may elect a new leader. Check the disk, the volume or the storage
@@ -53,11 +53,11 @@ pub enum Waiting {
     Tree(NodeId),
     /// This member's state differs from that of most voters. It neither votes nor serves requests
     /// until it has received the state of another member, which requires a majority of the voters
-    /// to be up. See [`Status::divergence`](crate::node::Status::divergence). Start those that are
+    /// to be up. See [`Status::divergence`](crate::status::Status::divergence). Start those that are
     /// down, and test this machine's memory.
     GoodState,
     /// The cluster was restored from a backup, and accepts no writes or sessions until it has a
-    /// majority of the [configured voters](crate::ConfigBuilder::configured_voters). Start the
+    /// majority of the [configured voters](crate::options::ConfigBuilder::configured_voters). Start the
     /// other members with empty directories. If the old cluster is still running, empty this
     /// directory instead, and let the member rejoin it.
     RestoredVoters {

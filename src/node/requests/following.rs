@@ -7,11 +7,11 @@ use crate::{
     command::{Command, KEEP_ALIVES_MAX},
     id::NodeId,
     node::{
-        Node, SubmitError,
+        Node,
         replication::leader::{Leadership, count_fitting},
         requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
-    request::listed,
+    request::{SubmitError, listed},
     wire::{Body, Forward},
 };
 

@@ -2,9 +2,10 @@
 //! be stored").
 
 use crate::{
-    node::{Node, SubmitError},
+    node::Node,
     op::{Persistence, Txn},
     release::Release,
+    request::SubmitError,
 };
 
 impl Node {

@@ -14,9 +14,9 @@ use crate::{
     flow::Flow,
     id::{Origin as OriginId, SessionId},
     mutant::Mutant,
-    node::{Misuse, Node, Request, Seq, SubmitError, Ticket},
+    node::{Misuse, Node, Request, Seq, Ticket},
     op::{LimitName, Op, OpError, Txn},
-    request::{Output, RequestError},
+    request::{Output, RequestError, SubmitError},
     time::as_micros,
     wire::COMMAND_NAMES_MAX,
 };

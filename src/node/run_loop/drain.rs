@@ -166,21 +166,6 @@ impl Node {
         self.watches.sharing.unshare(&mut self.drain.outputs, budget)
     }
 
-    /// Confirms a write like [`confirm`](Self::confirm), but returns the messages that were waiting
-    /// for it. They must be sent, or no leader is ever elected.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`confirm`](Self::confirm).
-    #[doc(hidden)]
-    #[deprecated(
-        since = "0.3.0",
-        note = "the returned messages are easily lost: use `confirm`, which leaves them to `ready`"
-    )]
-    pub fn persisted(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
-        self.confirm_and_take(token)
-    }
-
     /// Confirms a write, and takes the messages that were waiting for it. Unlike
     /// [`ready`](Self::ready), this returns them even if a later write blocks the node.
     pub(crate) fn confirm_and_take(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {

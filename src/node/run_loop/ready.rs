@@ -267,7 +267,7 @@ impl Restored {
     /// that joins. Has no effect on any other store.
     ///
     /// Call this before opening the node with [`Config::joining`](crate::Config::joining), if it
-    /// has reported [`Waiting::RestoredPeer`](crate::node::Waiting::RestoredPeer).
+    /// has reported [`Waiting::RestoredPeer`](crate::status::Waiting::RestoredPeer).
     pub fn abandon_bootstrap(&mut self) {
         let Some(mut local_record) = self.local_record() else { return };
         // `founded` is set once the bootstrap has completed.

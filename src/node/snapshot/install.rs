@@ -7,11 +7,9 @@ use std::mem;
 use crate::{
     id::Zxid,
     namespace::Namespace,
-    node::{
-        Detach, Ended, Node, RequestError, Unknown, cluster::membership::Membership,
-        verification::digests::EntryDigest,
-    },
+    node::{Ended, Node, cluster::membership::Membership, verification::digests::EntryDigest},
     op::Reply,
+    request::{Detach, RequestError, Unknown},
     wire::SnapshotMeta,
 };
 

@@ -12,4 +12,4 @@ pub(super) mod outgoing;
 mod pace;
 pub(super) mod schedule;
 pub(super) mod snapshots;
-pub(super) mod transfer;
+pub(crate) mod transfer;

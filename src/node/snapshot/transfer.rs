@@ -112,10 +112,8 @@ impl Image {
         Ok(chunks)
     }
 
-    /// Verifies a backup as [`read_backup`](Self::read_backup) does, and describes it. Only for the
-    /// command line.
-    #[doc(hidden)]
-    pub fn summarize_backup(reader: impl Read) -> io::Result<BackupSummary> {
+    /// Verifies a backup as [`read_backup`](Self::read_backup) does, and describes it.
+    pub(crate) fn summarize_backup(reader: impl Read) -> io::Result<BackupSummary> {
         let namespace = Self::decode_backup(reader, drop)?;
         let (znodes, ephemerals) = namespace.znodes();
         Ok(BackupSummary {

@@ -502,7 +502,7 @@ fn the_new_reads_return_the_current_state() {
     let closed = create_with("/closed", &shut());
     fixture.write(all(), closed);
     let below = |n| format!("/closed/e{n:04}");
-    for n in 0..crate::View::OWNED_MAX {
+    for n in 0..crate::namespace::View::OWNED_MAX {
         fixture.seq += 1;
         let txn = create_as(&below(n), CreateMode::Ephemeral);
         fixture.cluster.submit_seq(id(1), fixture.owner, fixture.seq, txn).expect("taken");
@@ -513,19 +513,22 @@ fn the_new_reads_return_the_current_state() {
     let Ok(ReadOutcome::Owned(first)) = found else { panic!("{found:?}") };
     assert_eq!((first.paths, first.resume), (vec![path("/q/e")], None));
     // The turn's budget is charged for those that were passed over.
-    let anonymous = fixture.cluster.node(id(1)).view().seen_by(crate::Identities::none());
+    let anonymous = fixture.cluster.node(id(1)).view().seen_by(crate::op::Identities::none());
     let (_, hidden) = anonymous.owned_and_hidden(lease, None).expect("the session lives");
-    assert_eq!(hidden, crate::View::OWNED_MAX);
+    assert_eq!(hidden, crate::namespace::View::OWNED_MAX);
     // A caller that may read them gets two pages.
-    let superuser = crate::Identities::superuser();
+    let superuser = crate::op::Identities::superuser();
     let view = fixture.cluster.node(id(1)).view().seen_by(superuser);
     let first = view.owned(lease, None).expect("the session lives");
-    let last = path(&below(crate::View::OWNED_MAX - 1));
-    assert_eq!((first.paths.len(), first.resume), (crate::View::OWNED_MAX, Some(last.clone())));
+    let last = path(&below(crate::namespace::View::OWNED_MAX - 1));
+    assert_eq!(
+        (first.paths.len(), first.resume),
+        (crate::namespace::View::OWNED_MAX, Some(last.clone()))
+    );
     let second = view.owned(lease, Some(&last)).expect("the session lives");
     assert_eq!((second.paths, second.resume), (vec![path("/q/e")], None));
     // No lease has this id.
-    let lease = crate::LeaseId::new(77).expect("valid");
+    let lease = crate::id::LeaseId::new(77).expect("valid");
     let ended = RequestError::Op(OpError::NoLease { lease });
     assert_eq!(fixture.read(world(), ReadOp::Owned { lease, after: None }), Err(ended));
 }
@@ -634,7 +637,7 @@ fn a_rate_limited_session_gets_a_retry_delay() {
     // Two ticks refill one operation.
     cluster.run(2);
     // A transaction whose guard fails is charged too.
-    let guard = Guard { path: path("/none"), check: crate::Check::Exists(true) };
+    let guard = Guard { path: path("/none"), check: crate::op::Check::Exists(true) };
     let refused = cluster.submit_seq(at, session, 5, create("/5").guard(guard)).expect("taken");
     cluster.settle();
     assert!(cluster.reply(at, refused).is_err(), "what the cluster refuses counts, too");

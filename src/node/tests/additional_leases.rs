@@ -11,8 +11,9 @@ use super::{
     *,
 };
 use crate::{
-    LeaseId, LeaseStat,
     command::{CommandBatch, Entry, KeepAlive},
+    id::LeaseId,
+    op::LeaseStat,
 };
 
 /// A TTL with which a session outlasts the test without keep-alives.
@@ -152,12 +153,12 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
     assert_eq!((stat.session, stat.nodes, stat.ttl), (session, 1, TTL));
     let owned = look(&mut cluster, leader, session, ReadOp::Owned { lease, after: None });
     let paths = vec!["/mine".parse().expect("valid")];
-    let page = Ok(ReadOutcome::Owned(crate::Owned { paths, resume: None }));
+    let page = Ok(ReadOutcome::Owned(crate::op::Owned { paths, resume: None }));
     assert!(matches!(owned, Output::Read { result, .. } if result == page));
     // A session cannot read the lease of another session.
     let other = cluster.open_session(leader, 2, LONG).session;
     let refused = look(&mut cluster, leader, other, ReadOp::Lease(lease));
-    let no = Err(RequestError::Op(crate::OpError::NoLease { lease }));
+    let no = Err(RequestError::Op(crate::op::OpError::NoLease { lease }));
     assert!(matches!(refused, Output::Read { result, .. } if result == no));
     // The session expires without its own keep-alives, even if the lease is kept alive.
     for _ in 0..12 {

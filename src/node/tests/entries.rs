@@ -14,7 +14,7 @@ fn a_path_that_is_only_a_prefix_is_refused_before_it_is_encoded() {
     let leader = cluster.leader().expect("elected");
     let txn = create_as("/a/", CreateMode::Persistent);
     let refused = cluster.node(leader).submit(plain(txn));
-    assert_eq!(refused, Err(SubmitError::Path(crate::PathError::TrailingSlash)));
+    assert_eq!(refused, Err(SubmitError::Path(crate::path::PathError::TrailingSlash)));
     cluster.run(2);
     cluster.write(leader, create("/a")).expect("the node lives");
     let txn = create_as("/a/", CreateMode::PersistentSequential);
@@ -104,7 +104,7 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     let mut bad = good.to_vec();
     bad.truncate(good.len() - 1);
     // Only a leader may expire a lease or reap a znode, so these must not be forwarded.
-    let expire = Command::Expire { lease: crate::LeaseId::new(1).expect("valid") }.encode();
+    let expire = Command::Expire { lease: crate::id::LeaseId::new(1).expect("valid") }.encode();
     let path = "/good".parse().expect("valid");
     let paths = vec![crate::Path::clone(&path)];
     let reap_unused = Command::ReapUnused { paths, since: crate::Zxid::new(1) }.encode();

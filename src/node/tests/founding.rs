@@ -137,7 +137,7 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
             cluster: ClusterId::named("test"),
             from: id(8),
             to: id(1),
-            incarnation: crate::Incarnation { store, boot },
+            incarnation: crate::id::Incarnation { store, boot },
             body: Body::Hello(hello),
         };
         let refused = cluster.node(id(1)).step(id(8), frame.encode());

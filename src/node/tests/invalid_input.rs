@@ -120,8 +120,8 @@ fn mutate_raft(draw: &mut Random, message: &mut RaftMessage) {
         12 => {
             let index = draw.number(message.index.saturating_add(1));
             let kind = match draw.next(2) {
-                0 => crate::EntryKind::Normal,
-                _ => crate::EntryKind::Membership,
+                0 => crate::wire::EntryKind::Normal,
+                _ => crate::wire::EntryKind::Membership,
             };
             let entry = LogEntry::new(index, draw.number(message.term), kind, draw.bytes(40));
             message.entries.push(entry);

@@ -10,7 +10,7 @@ use testkit::{
 };
 
 use super::*;
-use crate::{LeaseId, wire::Body};
+use crate::{id::LeaseId, wire::Body};
 
 /// 40 ticks, which is the least TTL that the default limits allow.
 pub(super) const TTL: Duration = Duration::from_secs(2);
@@ -415,7 +415,7 @@ fn containers_and_ttl_znodes_expire_on_replicated_time() {
     }
     cluster.write(at, create_as("/c", CreateMode::Container)).expect("made");
     cluster.write(at, create("/c/x")).expect("made");
-    let delete = crate::Op::Delete { path: "/c/x".parse().expect("valid"), version: None };
+    let delete = crate::op::Op::Delete { path: "/c/x".parse().expect("valid"), version: None };
     cluster.write(at, delete.into()).expect("deleted");
     let left = |cluster: &Cluster| (0..5).filter(|n| cluster.exists(at, &format!("/t{n}"))).count();
     // The container's grace period is 20 ticks, and the TTL is 40.

@@ -2,7 +2,10 @@
 //! change.
 
 use super::*;
-use crate::{Acl, DigestId, Grant, LimitName, OpError, Principal, Rights, config::ConfigError};
+use crate::{
+    config::ConfigError,
+    op::{Acl, DigestId, Grant, LimitName, OpError, Principal, Rights},
+};
 
 fn set(cluster: &mut Cluster, at: u64, limits: Limits) -> Result<(), RequestError> {
     cluster.change(id(at), Request::SetLimits(limits))

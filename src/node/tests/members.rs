@@ -266,7 +266,7 @@ fn a_change_that_is_not_possible_when_its_turn_comes_is_answered() {
         Some(PendingChange { ticket, change, force: false, requested_tick: 0, sent, due_tick: 0 });
     let data = change.encode(Bytes::copy_from_slice(&context));
     let (index, term) = (node.log.applied + 1, node.consensus.term());
-    node.apply_change(&LogEntry::new(index, term, crate::EntryKind::Membership, data));
+    node.apply_change(&LogEntry::new(index, term, crate::wire::EntryKind::Membership, data));
     let result = Err(RequestError::Membership(MembershipError::NotAMember(id(9))));
     let zxid = node.namespace.zxid();
     assert_eq!(node.drain.outputs, [Output::Reply { ticket, zxid, result }]);

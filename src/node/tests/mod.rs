@@ -78,12 +78,15 @@ use super::{
     *,
 };
 use crate::{
-    ClusterId, Config, Limits, Now,
+    ClusterId, Config, Now,
     command::{Command, Entry},
+    config::Limits,
+    config::OtherParameters,
     consensus::MembershipChange,
     id::{Boot, NodeId, Origin as OriginId, Secret, SessionId, StoreId},
     op::{CreateMode, List, Op, Outcome, Txn},
     release::Release,
+    request::{Detach, RequestError, Unknown, WatchEnd},
     wire::{EntryKind, Frame, HardState, LogEntry},
 };
 
@@ -262,7 +265,7 @@ pub(super) struct Cluster {
     /// The backup from which the founders start.
     pub(super) backup: Option<Vec<Bytes>>,
     /// Adjusts the configuration of each member.
-    pub(super) configure: fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder,
+    pub(super) configure: fn(NodeId, crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
     /// The number of values that were returned to be dropped on another thread.
     pub(super) garbage: usize,
     /// The release that each member claims to run, if that is not the release of this build.

@@ -27,7 +27,7 @@ fn setting() -> Option<RecoveryWait> {
 }
 
 /// Configures the founder of a cluster that has an anchor and automatic recovery.
-fn anchored(builder: crate::ConfigBuilder) -> crate::ConfigBuilder {
+fn anchored(builder: crate::config::ConfigBuilder) -> crate::config::ConfigBuilder {
     builder.anchored(AnchoredStart {
         positions: Vec::new(),
         lineage: Lineage::from_bytes([1; 16]),
@@ -49,7 +49,7 @@ fn cluster(voters: u64) -> Cluster {
 
 fn cluster_with(
     voters: u64,
-    configure: fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder,
+    configure: fn(NodeId, crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
 ) -> Cluster {
     let mut cluster = Cluster::new(0);
     cluster.founders = vec![id(1)];
@@ -144,7 +144,7 @@ fn a_renewal_covers_a_longer_permit_without_prolonging_it() {
 #[test]
 fn promises_extend_a_permit_up_to_its_end_also_with_long_election_timeouts() {
     let usual = |member, builder| if member == id(1) { anchored(builder) } else { builder };
-    let long = |member, builder: crate::ConfigBuilder| {
+    let long = |member, builder: crate::config::ConfigBuilder| {
         let builder = builder.election_ticks(60);
         if member == id(1) { anchored(builder) } else { builder }
     };

@@ -1,7 +1,10 @@
 //! The refusal of data outside the subtrees that the application can rebuild, here `/cache`.
 
 use super::*;
-use crate::{Acl, Check, Grant, Guard, OpError, Path, Principal, Quota, Rights};
+use crate::{
+    Path,
+    op::{Acl, Check, Grant, Guard, OpError, Principal, Quota, Rights},
+};
 
 fn cluster(release: Release) -> Cluster {
     let mut cluster = Cluster::new(0);

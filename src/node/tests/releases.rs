@@ -7,7 +7,7 @@
 use prost::Message as _;
 
 use super::*;
-use crate::{CommandError, proto};
+use crate::{command::CommandError, proto};
 
 /// Proposes an entry of another release, and returns why each member stopped.
 fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {

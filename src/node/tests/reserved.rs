@@ -7,7 +7,10 @@
 //! ZooKeeper clients rely on, such as `/zookeeper/config`, can be changed but not deleted.
 
 use super::*;
-use crate::{Identities, Path, Quota};
+use crate::{
+    Path,
+    op::{Identities, Quota},
+};
 
 fn path(text: &str) -> Path {
     Path::new(text).expect("a valid path")

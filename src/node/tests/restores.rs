@@ -137,7 +137,7 @@ fn restore_alone(backup: &[Bytes], store: u8, seconds: u64, configure: Configure
     cluster
 }
 
-type Configure = fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder;
+type Configure = fn(NodeId, crate::config::ConfigBuilder) -> crate::config::ConfigBuilder;
 
 fn waiting(cluster: &Cluster, member: u64) -> Option<Waiting> {
     cluster.nodes[&id(member)].status().waiting

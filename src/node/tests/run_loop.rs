@@ -374,7 +374,7 @@ fn a_new_term_releases_nothing_before_it_is_durable() {
 #[test]
 fn a_write_that_is_not_handed_out_is_not_joined_to_another() {
     let write = |index| {
-        let entry = LogEntry::new(index, 1, crate::EntryKind::Normal, Bytes::new());
+        let entry = LogEntry::new(index, 1, crate::wire::EntryKind::Normal, Bytes::new());
         Write { entries: vec![entry], ..Write::default() }
     };
     assert!(write(1).takes(&write(2)));

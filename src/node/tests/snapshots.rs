@@ -186,7 +186,7 @@ fn pending_commands_are_answered_from_an_installed_snapshot() {
     cluster.run(20);
     assert!(matches!(cluster.reply(at, first), Ok(Outcome::Created { .. })));
     let exists = cluster.reply(at, second).expect_err("the second time it exists");
-    assert!(matches!(exists, RequestError::Op(crate::OpError::NodeExists { .. })));
+    assert!(matches!(exists, RequestError::Op(crate::op::OpError::NodeExists { .. })));
     let plain = cluster.reply(at, plain).expect_err("nobody knows");
     assert_eq!(plain, RequestError::Unknown(Unknown::SnapshotInstalled));
     assert!(matches!(cluster.reply(at, third), Ok(Outcome::Created { .. })));

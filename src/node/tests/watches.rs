@@ -297,7 +297,7 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
     let ids = [arm(&data), arm(&child), arm(&exists), arm(&again)];
     // `/a` was created at zxid 1. The ACL is zxid 2, the sets are 3 and 4, and the creations 5 to
     // 7.
-    let acl = crate::Acl::open();
+    let acl = crate::op::Acl::open();
     cluster.write(at, Op::SetAcl { path: path("/a"), acl, version: None }.into()).expect("set");
     for _ in 0..2 {
         cluster.write(at, set("/a", "")).expect("written");
@@ -336,7 +336,7 @@ fn a_watch_delivers_the_requested_kinds_and_detail() {
     cluster.write(at, set("/a", "2")).expect("written");
     cluster.node(at).credit(watch, 10);
     cluster.settle();
-    let data = |content: &Option<Box<crate::Content>>| {
+    let data = |content: &Option<Box<crate::op::Content>>| {
         content.as_ref().map(|it| String::from_utf8_lossy(&it.data).into_owned())
     };
     let delivered: Vec<_> = events(&cluster, at, watch)

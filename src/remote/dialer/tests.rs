@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::{CandidateAddresses, DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
 use crate::{
-    Lineage,
+    id::Lineage,
     invariant::assert_detected,
     remote::{
         Link, LinkEvent, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,

@@ -27,9 +27,10 @@ use bytes::BytesMut;
 
 use super::{ConnectionState, Link, LinkEvent, LinkOptions};
 use crate::{
-    Filter, Lineage, Op, Path, Secret, SessionId, Zxid,
+    Path, Zxid,
+    id::{Lineage, Secret, SessionId},
     invariant::assert_detected,
-    op::{Identities, Outcome},
+    op::{Filter, Identities, Op, Outcome},
     remote::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     },
@@ -576,7 +577,7 @@ fn a_session_that_has_lost_a_write_proves_a_rollback_at_any_zxid() {
 #[test]
 fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let scan = |link: &mut Link, snapshot| {
-        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
+        let op = ReadOp::Scan { list: Box::new(crate::op::List::of(path("/a"))), snapshot };
         link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local })
     };
     let mut link = link();
@@ -591,7 +592,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
 
     // An empty page frees its place, and widens the window. Later pages are sent before first ones,
     // so that scans finish.
-    let stat = crate::Stat::default();
+    let stat = crate::op::Stat::default();
     let page = crate::op::Page { children: Vec::new(), resume: None, stat, count: None };
     let page = crate::namespace::ScanPage::encode(&page);
     let outcome = crate::request::ReadOutcome::Scanned { page, snapshot };
@@ -605,7 +606,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     // The first pages that have waited for most of the request timeout make way for a new one.
     link.begin_turn(Duration::from_secs(9));
     let fresh = scan(&mut link, None).expect("there is room");
-    let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
+    let result = Err(crate::op::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
     tell(&mut link, first[6].0, ServerPayload::Reply { zxid: Zxid::ZERO, result });
     assert_eq!(sent(&mut link), [fresh]);
 
@@ -618,7 +619,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
 #[test]
 fn long_scans_do_not_keep_another_from_beginning() {
     let scan = |link: &mut Link, snapshot| {
-        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
+        let op = ReadOp::Scan { list: Box::new(crate::op::List::of(path("/a"))), snapshot };
         let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         link.read(read).expect("there is room")
     };
@@ -631,7 +632,7 @@ fn long_scans_do_not_keep_another_from_beginning() {
     // A first page passes the later ones once it has waited for an eighth of the request timeout.
     link.begin_turn(Duration::from_secs(2));
     scan(&mut link, snapshot);
-    let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
+    let result = Err(crate::op::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
     tell(&mut link, later[0].0, ServerPayload::Reply { zxid: Zxid::ZERO, result });
     assert_eq!(sent(&mut link), [first]);
 }
@@ -639,7 +640,7 @@ fn long_scans_do_not_keep_another_from_beginning() {
 #[test]
 fn a_page_that_has_timed_out_keeps_its_place_in_the_window_until_it_arrives() {
     let scan = |link: &mut Link| {
-        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot: None };
+        let op = ReadOp::Scan { list: Box::new(crate::op::List::of(path("/a"))), snapshot: None };
         let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         link.read(read).expect("there is room")
     };
@@ -653,7 +654,7 @@ fn a_page_that_has_timed_out_keeps_its_place_in_the_window_until_it_arrives() {
     assert_eq!(sent(&mut link), []);
 
     let zxid = Zxid::ZERO;
-    let result = Err(crate::OpError::ScanExpired { zxid }.into());
+    let result = Err(crate::op::OpError::ScanExpired { zxid }.into());
     tell(&mut link, abandoned[0].0, ServerPayload::Reply { zxid, result });
     assert_eq!(sent(&mut link), [next]);
 }
@@ -664,7 +665,7 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
     let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
     while link.send(1 << 20).is_some() {}
     let mut scan = |snapshot| {
-        let op = ReadOp::Scan { list: Box::new(crate::List::of(path("/a"))), snapshot };
+        let op = ReadOp::Scan { list: Box::new(crate::op::List::of(path("/a"))), snapshot };
         let read = Read { caller: Caller::Session(session), op, consistency: Consistency::Local };
         link.read(read).expect("there is room")
     };
@@ -677,7 +678,7 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
     assert_eq!(sent(&mut link), [&later[..4], &[first, write]].concat());
 
     let zxid = Zxid::ZERO;
-    let result = Err(crate::OpError::ScanExpired { zxid }.into());
+    let result = Err(crate::op::OpError::ScanExpired { zxid }.into());
     tell(&mut link, later[0].0, ServerPayload::Reply { zxid, result });
     assert_eq!(sent(&mut link), [later[4]]);
 }

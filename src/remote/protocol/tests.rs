@@ -11,13 +11,15 @@ use prost::Message as _;
 
 use super::*;
 use crate::{
-    Acl, Check, CreateMode, Guard, LeaseId, LimitName, Lineage, List, NodeId, Op, OpError, Path,
-    Quota, Release, Rights, Secret, SessionId, Stat, Txn, Zxid,
+    NodeId, Path, Zxid,
+    id::{LeaseId, Lineage, Secret, SessionId},
     op::{
-        Child, ChildRange, Content, Detail, Event, EventKind, Filter, Identities, LeaseStat,
-        Outcome, Owned, Page, Usage,
+        Acl, Check, Child, ChildRange, Content, CreateMode, Detail, Event, EventKind, Filter,
+        Guard, Identities, LeaseStat, LimitName, List, Op, OpError, Outcome, Owned, Page, Quota,
+        Rights, Stat, Txn, Usage,
     },
     proto,
+    release::Release,
     request::{
         Access, AdminRequest, Attachment, Caller, Claim, ClaimStatus, Consistency, Detach,
         MembershipError, Read, ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError,

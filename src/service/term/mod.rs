@@ -266,7 +266,7 @@ impl Term {
     }
 
     /// Returns a transaction guard that holds until the lock is released or lost. If it fails, a
-    /// transaction with [`or_else`](crate::Txn::or_else) takes that branch.
+    /// transaction with [`or_else`](crate::tree::Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
         self.0.fence.clone()
     }

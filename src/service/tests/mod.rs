@@ -614,9 +614,12 @@ fn values_are_written_read_and_removed_by_text() {
 fn a_permanent_failure_is_an_error() {
     let mut testbed = Testbed::new();
     let (service, client) = (service(&testbed, 1), testbed.client(1));
-    let (path, read) = (Path::new("/mine").expect("valid"), crate::Rights::READ);
+    let (path, read) = (Path::new("/mine").expect("valid"), crate::op::Rights::READ);
     testbed.wait(client.create(&path, "", CreateMode::Persistent)).expect("made");
-    let acl = crate::Acl::new([crate::Grant { principal: crate::Principal::World, rights: read }]);
+    let acl = crate::op::Acl::new([crate::op::Grant {
+        principal: crate::op::Principal::World,
+        rights: read,
+    }]);
     testbed.wait(client.set_acl(&path, acl.expect("valid"), None)).expect("set");
     let refused = testbed.wait(service.register("/mine", "")).expect_err("no right");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");

@@ -14,7 +14,7 @@ use crate::{
         },
     },
     id::{SessionId, Zxid},
-    node::{RequestError, SubmitError},
+    request::{RequestError, SubmitError},
     service::writes::{WriteOrigin, WritePlan},
 };
 

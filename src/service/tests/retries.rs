@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use super::{path, remote::RemoteClient, service, sole_member};
 use crate::{
-    Consistency, CreateMode, List,
-    client::Error,
-    client::{Completion, Session, Written},
+    Consistency,
+    client::{Completion, Error, Session, Written},
     driver::tests::Testbed,
-    op::{LimitName, Op, Txn},
+    op::{CreateMode, LimitName, List, Op, Txn},
     request::SubmitError,
     service::Service,
 };

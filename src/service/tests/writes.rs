@@ -6,7 +6,7 @@
 use super::*;
 use crate::{
     driver::{HostContext, Inbox, PlaceholderEndpoint, tests::failures::on_disks},
-    node::{RequestError, SubmitError},
+    request::{RequestError, SubmitError},
 };
 
 /// Returns a service on the leader, whose session is open, and the leader's index in `hosts`.

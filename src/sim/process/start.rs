@@ -126,7 +126,7 @@ impl Machine {
             ..WalOptions::default()
         };
         let fs = Arc::new(self.disk.clone());
-        Wal::open_with(fs, Path::new(DIR), config.cluster(), config.id(), options)
+        Wal::open_on(fs, Path::new(DIR), config.cluster(), config.id(), options)
     }
 }
 

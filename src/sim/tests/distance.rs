@@ -10,8 +10,9 @@ use testkit::length;
 
 use super::manual_faults::path;
 use crate::{
-    Consistency, Limits,
+    Consistency,
     client::{Completion, LeaseState},
+    config::Limits,
     id::NodeId,
     node::NotReady,
     op::{CreateMode, Op, Txn},

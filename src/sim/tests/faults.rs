@@ -15,9 +15,10 @@ use super::{
 use crate::{
     client::Completion,
     id::NodeId,
-    node::{Consistency, Divergence},
+    node::Divergence,
     op::{CreateMode, Stat},
     recipes::State,
+    request::Consistency,
     wal::{Fs as _, Keep},
 };
 

@@ -14,9 +14,9 @@ use testkit::length;
 use super::*;
 use crate::{
     client::{Completion, Error},
-    node::Consistency,
     op::CreateMode,
     path::Path,
+    request::Consistency,
     wal::Keep,
 };
 

@@ -13,9 +13,9 @@ use std::{
 use super::manual_faults::path;
 use crate::{
     client::{Error, LeaseState},
-    node::{Consistency, SubmitError},
     op::CreateMode,
     path::Path,
+    request::{Consistency, SubmitError},
     sim::{Builder, Cluster, FaultKind, Faults, Program, sleep},
 };
 

@@ -58,9 +58,10 @@ fn zookeeper_clients_share_the_lock_of_the_others() {
 #[ignore = "slow"]
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
-        node::{Consistency, Node, ReadOp},
+        node::{Node, ReadOp},
         op::Filter,
         path::Path,
+        request::Consistency,
         sim::Cluster,
     };
 

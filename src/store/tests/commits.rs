@@ -7,7 +7,8 @@ use std::sync::{Condvar, Mutex};
 
 use super::*;
 use crate::{
-    Config, Limits,
+    Config,
+    config::Limits,
     node::{Node, OpenError},
     wire::HardState,
 };

@@ -41,7 +41,9 @@ fn filled() -> MemoryStore {
 #[test]
 fn recovers_the_same_state_as_the_write_ahead_log() {
     let (store, fs) = (MemoryStore::new(), Arc::new(MemoryFs::new()));
-    let open_wal = || Wal::open(fs.clone(), "data".as_ref(), owner().0, owner().1).unwrap();
+    let open_wal = || {
+        Wal::open_on(fs.clone(), "data".as_ref(), owner().0, owner().1, Default::default()).unwrap()
+    };
     // These are the named steps of the conformance check, with large records of 4 MiB.
     for (step, writes) in steps(4 << 20) {
         let (mut log, mut wal) = (open(&store).unwrap().0, open_wal().0);

@@ -11,7 +11,8 @@ use std::{
 use testkit::wait::DEADLINE;
 
 use crate::{
-    Client, Consistency, Error, Lineage, NodeId, Path,
+    Client, Consistency, Error, NodeId, Path,
+    id::Lineage,
     remote::{MemberState, ServerMessage, ServerPayload},
     request::SubmitError,
     tcp::{

@@ -156,14 +156,14 @@ impl MemoryFs {
     /// ```
     /// # use std::{path::Path, sync::Arc};
     /// # use quorate::{ClusterId, NodeId};
-    /// use quorate::wal::{Keep, MemoryFs, Wal};
+    /// use quorate::{internal::MemoryFs, sim::Keep, wal::Wal};
     /// # let (cluster, node) = (ClusterId::named("orders"), NodeId::new(1).expect("from 1 on"));
     /// let disk = MemoryFs::new();
     /// disk.record();
-    /// Wal::open(Arc::new(disk.clone()), Path::new("data"), cluster, node)?;
+    /// quorate::internal::open_wal(Arc::new(disk.clone()), Path::new("data"), cluster, node, Default::default())?;
     /// for moment in disk.recorded() {
     ///     moment.crash(Keep::Nothing);
-    ///     Wal::open(Arc::new(moment), Path::new("data"), cluster, node)?;
+    ///     quorate::internal::open_wal(Arc::new(moment), Path::new("data"), cluster, node, Default::default())?;
     /// }
     /// # Ok::<(), quorate::wal::WalError>(())
     /// ```

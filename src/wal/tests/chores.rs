@@ -26,7 +26,7 @@ fn a_scrub_reaches_the_end_of_a_segment_that_takes_several_tasks() {
     // A new log would begin with a small segment, so give it a larger spare.
     drop(open_small(&fs).expect("a new store"));
     fs.put(&dir().join("spare-1-1.log"), &vec![0; 5 << 20]);
-    let opened = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options(5 << 20));
+    let opened = Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options(5 << 20));
     let (mut wal, _) = opened.expect("a sound disk");
     // A task reads 4 MiB, so it ends after the first entry. The third starts another segment.
     for (index, bytes) in (1..).zip([4 << 20, 400 << 10, 600 << 10]) {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     node::Write,
-    wal::{Fault, Fs, Keep, MemoryFs, Unsynced},
+    wal::{Fault, Fs, Keep, MemoryFs, memory::Unsynced},
 };
 
 /// The distance between the disk operations at which a fault is injected. A run at full length hits

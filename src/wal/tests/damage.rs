@@ -22,7 +22,7 @@ use crate::wal::{
 fn small_store() -> (MemoryFs, [Model; 2]) {
     let fs = MemoryFs::new();
     let options = options(4096);
-    let open = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
+    let open = Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
     let (mut wal, _) = open.expect("a new store");
     let mut install = installed(At { index: 3, term: 1 }, &[8; 600], Log::Reset);
     install.hard_state = Some(HardState::new(1, 1, 3));
@@ -43,7 +43,7 @@ fn small_store() -> (MemoryFs, [Model; 2]) {
 /// Opens the disk of `small_store`, with the same segment size.
 fn reopen(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     let options = options(4096);
-    Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options)
+    Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options)
 }
 
 /// Checks that a damaged store opens intact, opens without its last batch and with `tail_cut`, or

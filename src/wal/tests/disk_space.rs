@@ -168,7 +168,9 @@ fn a_log_is_as_large_as_it_has_to_be() {
     };
     let open = || {
         let (cluster, node) = (super::cluster(), super::node(1));
-        Wal::open(std::sync::Arc::new(fs.clone()), dir(), cluster, node).expect("it opens").0
+        Wal::open_on(std::sync::Arc::new(fs.clone()), dir(), cluster, node, Default::default())
+            .expect("it opens")
+            .0
     };
     let mut wal = open();
     wal.persist(&installed(At { index: 1, term: 1 }, b"founded", Log::Reset))

@@ -6,7 +6,7 @@ const NO_VOTE: u64 = 0;
 
 fn open_streaming(fs: &MemoryFs) -> (Wal, Restored) {
     let options = WalOptions { stream_entries: true, ..options(SMALL_SEGMENT_BYTES) };
-    Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options).unwrap()
+    Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options).unwrap()
 }
 
 #[test]
@@ -60,7 +60,8 @@ fn a_segment_that_disappears_before_the_replay_is_an_error() {
 #[test]
 fn a_small_state_keeps_few_small_segments_after_a_long_log() {
     let fs = MemoryFs::new();
-    let (mut wal, _) = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).unwrap();
+    let (mut wal, _) =
+        Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), Default::default()).unwrap();
     // 40 MiB of entries, in segments of the default size.
     for index in 1..=320 {
         let entries = vec![entry(index, 1, &vec![7; 128 << 10])];

@@ -53,7 +53,7 @@ fn open_small(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
 }
 
 fn open_in(fs: Arc<dyn Fs>, dir: &Path) -> Result<(Wal, Restored), WalError> {
-    Wal::open_with(fs, dir, cluster(), node(1), options(SMALL_SEGMENT_BYTES))
+    Wal::open_on(fs, dir, cluster(), node(1), options(SMALL_SEGMENT_BYTES))
 }
 
 /// Returns an entry. Every fifth is a membership entry, so that all tests cover both kinds.

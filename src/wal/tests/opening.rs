@@ -40,7 +40,7 @@ fn a_segment_size_out_of_range_is_refused() {
     // A size is a multiple of 512, from 4,096 to 2^40.
     for bytes in [0, 3584, 4097, (1 << 40) + 512] {
         let fs = Arc::new(MemoryFs::new());
-        let opened = Wal::open_with(fs, dir(), cluster(), node(1), options(bytes));
+        let opened = Wal::open_on(fs, dir(), cluster(), node(1), options(bytes));
         assert!(matches!(opened, Err(WalError::Misuse { .. })), "{bytes}");
     }
 }
@@ -248,7 +248,7 @@ fn a_spare_segment_is_reused_if_it_has_the_right_size_and_removed_otherwise() {
     // that spare, and boot 3 replaces it with one of another size.
     for (segment_bytes, expected) in [(8192, "spare-1-1.log"), (4096, "spare-3-1.log")] {
         let options = options(segment_bytes);
-        let opened = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
+        let opened = Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options);
         assert_eq!(opened.expect("a sound disk").0.status().spares, 1);
         assert_eq!(fs.list(dir()).expect("a sound disk"), ["LOCK", "MANIFEST", expected]);
     }

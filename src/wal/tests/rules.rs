@@ -139,7 +139,8 @@ fn an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     wal.persist(&installed(At { index: 100, term: 3 }, b"state", Log::Reset))
         .expect("a sound disk");
     // The reset must not release the lock on the directory.
-    let error = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).expect_err("open");
+    let error = Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), Default::default())
+        .expect_err("open");
     assert!(matches!(error, WalError::Locked { .. }));
     wal.persist(&entries(101..=103, 4)).expect("it goes on at 101");
     drop(wal);
@@ -283,7 +284,7 @@ fn the_identity_of_a_store_is_checked() {
     let fs = MemoryFs::new();
     let (wal, _) = open_small(&fs).expect("a new store");
     let open = |cluster, id| {
-        Wal::open_with(Arc::new(fs.clone()), dir(), cluster, node(id), options(8192))
+        Wal::open_on(Arc::new(fs.clone()), dir(), cluster, node(id), options(8192))
             .map(drop)
             .expect_err("not ours")
     };

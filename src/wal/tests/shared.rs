@@ -140,7 +140,7 @@ fn only_corrupt_and_incomplete_stores_are_damaged() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     populate(&mut wal);
     assert!(!open_small(&fs).expect_err("it is locked").is_damage());
-    let other = Wal::open(Arc::new(fs.fork()), dir(), cluster(), node(2));
+    let other = Wal::open_on(Arc::new(fs.fork()), dir(), cluster(), node(2), Default::default());
     assert!(!other.expect_err("another member").is_damage());
     for name in ["MANIFEST", "wal-0000000000000001.log"] {
         let (path, fork) = (dir().join(name), fs.fork());
@@ -177,12 +177,13 @@ fn a_newer_manifest_of_another_length_is_not_damage() {
 #[test]
 fn a_chore_of_a_replaced_store_does_not_affect_its_successor() {
     use crate::{
-        ClusterId, NodeId, StoreId,
+        ClusterId, NodeId,
+        id::StoreId,
         wal::{ChoreDone, MemoryFs, Wal, WalOptions, chore::Work},
     };
     let (cluster, id) = (ClusterId::named("a"), NodeId::new(1).expect("not 0"));
     let fs = std::sync::Arc::new(MemoryFs::new());
-    let opened = Wal::open_with(fs, "/data".as_ref(), cluster, id, WalOptions::default());
+    let opened = Wal::open_on(fs, "/data".as_ref(), cluster, id, WalOptions::default());
     let (mut wal, _) = opened.expect("the directory is empty");
     let spares = wal.status().spares;
     let work = Work::Prepare { name: "spare-1-2.log".into(), length: 1 << 20 };

@@ -75,8 +75,7 @@ fn a_watermark_from_another_store_is_ignored() {
     // batches. The write replaces that watermark, and the second open checks the log against the
     // new one.
     for _ in 0..2 {
-        let opened =
-            Wal::open_with(Arc::new(OsFs), store.0.path(), cluster(), node(1), options.clone());
+        let opened = Wal::open_with(store.0.path(), cluster(), node(1), options.clone());
         let (mut wal, restored) = opened.expect("the new store");
         assert!(!restored.tail_cut);
         wal.persist(&hard(Hard { term: 1, vote: 1, commit: 0 })).expect("a hard state");

@@ -11,9 +11,10 @@ use crate::{
     client::{Error, GatewayRequest},
     id::Zxid,
     namespace::View,
-    node::{ReadOutcome, RequestError},
+    node::ReadOutcome,
     op::{OpError, Outcome},
     path::Path,
+    request::RequestError,
     zookeeper::{
         acl::{code_of, code_of_op, stat_of, user_of},
         code::{ErrorCode, OpCode, WatcherType},

@@ -7,8 +7,9 @@ use super::{Connection, Phase};
 use crate::{
     client::{Error, GatewayRequest},
     id::{Secret, SessionId, Zxid},
-    node::{Attachment, Detach, RequestError},
+    node::Attachment,
     op::OpError,
+    request::{Detach, RequestError},
     zookeeper::{
         code::OpCode,
         jute::Jute,

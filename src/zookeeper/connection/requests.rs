@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::Connection;
 use crate::{
     client::GatewayRequest,
-    node::Consistency,
+    request::Consistency,
     zookeeper::{
         code::{ErrorCode, OpCode},
         jute::JuteError,

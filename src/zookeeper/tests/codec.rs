@@ -1,5 +1,6 @@
 //! Round trips of every record, comparisons with literal bytes, and malformed input.
 
+use crate::zookeeper::jute::JuteError;
 use crate::zookeeper::{
     record::*,
     samples::{requests, responses, stat},

@@ -15,10 +15,12 @@ use std::{
 use testkit::wait::{self, DEADLINE, NEVER};
 
 use crate::{
-    ClusterId, Config, CreateMode,
+    ClusterId, Config,
     driver::{Driver, Host, Inbox, Log, MemoryNetwork, Transport},
     id::{Boot, NodeId, StoreId},
-    node::{Consistency, Restored},
+    node::Restored,
+    op::CreateMode,
+    request::Consistency,
     zookeeper::{record::*, *},
 };
 

@@ -11,8 +11,9 @@ use super::{
 use crate::{
     client::{Error, GatewayAnswer, GatewayRequest},
     id::Zxid,
-    node::{Consistency, Detach, ReadOutcome, SubmitError},
+    node::ReadOutcome,
     op::{Identities, Stat},
+    request::{Consistency, Detach, SubmitError},
     zookeeper::{reconfig::Reconfigured, *},
 };
 

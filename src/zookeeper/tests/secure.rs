@@ -138,7 +138,7 @@ fn responses_before_the_close_of_a_session_all_arrive() {
     let listener = listener(&driver, options(certificates.clone()));
     settle(&driver);
     let (path, data) = ("/large".parse().unwrap(), vec![7; 200_000]);
-    let created = driver.client().create(&path, data.clone(), crate::CreateMode::Persistent);
+    let created = driver.client().create(&path, data.clone(), crate::op::CreateMode::Persistent);
     created.wait().unwrap();
     let get = Request::GetData(WatchedRequest { path: "/large", watch: false });
     let start = |reads| {
@@ -172,7 +172,11 @@ fn each_packet_ends_a_record() {
     let listener = listener(&driver, options(certificates.clone()));
     settle(&driver);
     let large = "/large".parse().unwrap();
-    driver.client().create(&large, vec![7; 40_000], crate::CreateMode::Persistent).wait().unwrap();
+    driver
+        .client()
+        .create(&large, vec![7; 40_000], crate::op::CreateMode::Persistent)
+        .wait()
+        .unwrap();
     let mut socket = dial_secure(listener.secure_addrs()[0], &certificates);
     connect(&mut socket);
     let mut requests = Vec::new();

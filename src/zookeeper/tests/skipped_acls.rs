@@ -11,9 +11,9 @@ use super::{
     reconfig::{answer, prove},
 };
 use crate::{
-    Acl, ClusterId, Config, CreateMode, NodeId, Op, Txn,
+    ClusterId, Config, NodeId,
     driver::MemoryNetwork,
-    op::{DigestId, Grant, Identities, Principal, Rights},
+    op::{Acl, CreateMode, DigestId, Grant, Identities, Op, Principal, Rights, Txn},
     zookeeper::{record::*, *},
 };
 

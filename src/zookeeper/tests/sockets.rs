@@ -16,7 +16,11 @@ use super::{
     },
     words::word,
 };
-use crate::{Op, Path, Txn, zookeeper::*};
+use crate::{
+    Path,
+    op::{Op, Txn},
+    zookeeper::*,
+};
 
 /// A socket on the IPv6 wildcard also accepts IPv4, so an IPv4 address with the same port needs no
 /// socket of its own.

@@ -235,13 +235,8 @@ fn with_a_full_disk_the_probes_fail_and_monitoring_continues() {
     let cluster = ClusterId::named("zk");
     let config = Config::founding(cluster, id, [id]).found_at_once(true).build().expect("valid");
     let disk = MemoryFs::new();
-    let opened = Wal::open_with(
-        Arc::new(disk.clone()),
-        "/data".as_ref(),
-        cluster,
-        id,
-        WalOptions::default(),
-    );
+    let opened =
+        Wal::open_on(Arc::new(disk.clone()), "/data".as_ref(), cluster, id, WalOptions::default());
     let (wal, restored) = opened.expect("an empty disk");
     let inbox = Inbox::new();
     let network = MemoryNetwork::new().connect(id, inbox.clone());

@@ -8,8 +8,9 @@
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
 use crate::{
-    ClusterId, Config, Limits, Now,
+    ClusterId, Config, Now,
     client::{Gateway, GatewayEvent},
+    config::Limits,
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{Boot, NodeId, Secret, StoreId},
     node::Restored,

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use quorate::wal::{Fs, MemoryFs};
+use quorate::internal::{Fs, MemoryFs};
 
 use super::world::World;
 

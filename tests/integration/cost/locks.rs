@@ -4,7 +4,10 @@
 //! leaves it. In Curator's layout the parents are containers, which the cluster deletes once they
 //! have been empty for a while. A *turn* is one acquisition.
 
-use quorate::{Service, recipes::Layout, service::Lock};
+use quorate::{
+    Service,
+    service::{Layout, Lock},
+};
 use testkit::length;
 
 use super::world::{Count, World};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join, try_join_all};
-use quorate::{Error, List, Service, service::Lock};
+use quorate::{Error, Service, service::Lock, tree::List};
 
 use super::{
     schedules::writes_of_runs,

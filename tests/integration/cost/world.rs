@@ -16,8 +16,9 @@ use fixtures::world::{self, Server};
 use quorate::{
     ClusterId, Config, Host, NodeId, Service,
     driver::{ClientHost, Storage},
+    internal::MemoryFs,
     store::MemoryStore,
-    wal::{MemoryFs, Wal, WalOptions},
+    wal::WalOptions,
 };
 use testkit::executor::Task;
 
@@ -48,7 +49,13 @@ impl World {
         let mut options = WalOptions::default();
         // Small segments leave little space allocated in advance, so that a full disk shows soon.
         options.segment_bytes = 64 << 10;
-        let opened = Wal::open_with(Arc::new(disk.clone()), dir, cluster(), member_id(), options);
+        let opened = quorate::internal::open_wal(
+            Arc::new(disk.clone()),
+            dir,
+            cluster(),
+            member_id(),
+            options,
+        );
         Self::with_storage(opened.unwrap().into())
     }
 
@@ -136,7 +143,10 @@ impl World {
         for _ in 0..3 {
             self.step();
         }
-        let clients = self.wait(self.hosts.workers["0"].client().client_loads()).unwrap().clients;
+        let clients = self
+            .wait(quorate::internal::client_loads(&self.hosts.workers["0"].client()))
+            .unwrap()
+            .clients;
         Cost {
             writes: clients.iter().map(|client| client.load.writes).sum(),
             reads: clients.iter().map(|client| client.load.reads).sum(),

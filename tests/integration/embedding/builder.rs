@@ -16,12 +16,14 @@ use std::{
 };
 
 use quorate::{
-    Bytes, ClusterId, Config, ConfigError, CreateMode, NodeId, Service,
+    Bytes, ClusterId, Config, NodeId, Service,
     client::{Clock, Completion},
     driver::{ClientHost, Driver, Host, HostError, Inbox, Storage},
-    node::Ended,
+    options::ConfigError,
+    status::Ended,
     store::{Batch, BoxError, MemoryStore, Store},
     tcp::TcpTransport,
+    tree::CreateMode,
 };
 use testkit::{ports, wait};
 

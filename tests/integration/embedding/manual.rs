@@ -16,12 +16,15 @@ use std::{
 };
 
 use quorate::{
-    Bytes, ClusterId, Config, ConfigBuilder, CreateMode, Limits, NodeId, Service,
+    Bytes, ClusterId, Config, NodeId, Service,
     client::Completion,
     driver::{Driver, Host, HostError, Inbox, MemoryNetwork, MemoryTransport, Transport},
-    node::{Ended, Message},
+    node::Message,
+    options::{ConfigBuilder, Limits},
+    status::Ended,
     store::{Batch, BoxError, MemoryStore, Store},
-    wal::{OsFs, Wal, WalOptions},
+    tree::CreateMode,
+    wal::{Wal, WalOptions},
 };
 use testkit::wait;
 
@@ -159,7 +162,7 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
             let mut options = WalOptions::default();
             options.segment_bytes = 1 << 20;
             let (cluster, id) = (config.cluster(), config.id());
-            let log = Wal::open_with(Arc::new(OsFs), dir.path(), cluster, id, options).unwrap();
+            let log = Wal::open_with(dir.path(), cluster, id, options).unwrap();
             let host = Host::manual(config, log).unwrap();
             [if has_threads { host.with_disk_threads().unwrap() } else { host }]
         };

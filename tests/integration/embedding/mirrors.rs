@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use fixtures::world::World;
 use quorate::{
-    Identities, Path, Service,
-    tree::{Acl, Grant, Op, Principal, Rights},
+    Path, Service,
+    tree::{Acl, Grant, Identities, Op, Principal, Rights},
 };
 
 #[test]

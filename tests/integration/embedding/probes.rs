@@ -7,9 +7,7 @@
 
 use fixtures::world::{World, numbers};
 use quorate::{
-    Consistency, CreateMode, Path,
-    client::LeaseState,
-    node::{Detach, NotReady},
+    Consistency, Path, client::LeaseState, error::Detach, status::NotReady, tree::CreateMode,
 };
 
 use super::SECOND;
@@ -168,7 +166,7 @@ fn a_session_whose_host_is_gone_says_so_in_every_way() {
     for (guard, lease, session) in handles {
         assert_eq!(session.over(), Some(Detach::NodeEnded));
         assert_eq!([session.state(), lease.state()], [LeaseState::Lost; 2]);
-        assert_eq!(guard.state(), quorate::recipes::State::Lost);
+        assert_eq!(guard.state(), quorate::service::State::Lost);
         assert_eq!(session.states().last(), Some(LeaseState::Lost));
         let mut write = session.create(&"/a".parse().unwrap(), "", CreateMode::Ephemeral);
         assert!(matches!(write.try_take(), Some(Err(quorate::Error::Closed { .. }))));

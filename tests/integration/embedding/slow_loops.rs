@@ -15,9 +15,10 @@ use std::{
 
 use fixtures::world::{Job, World, numbers};
 use quorate::{
-    Bytes, ClusterId, Config, CreateMode, Host, Path, Service,
+    Bytes, ClusterId, Config, Host, Path, Service,
     client::LeaseState,
     store::{Batch, BoxError, MemoryStore, Store},
+    tree::CreateMode,
 };
 use testkit::length;
 

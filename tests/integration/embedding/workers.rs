@@ -10,7 +10,7 @@ use std::{
 use fixtures::world::World;
 use quorate::{
     Client, Consistency, Path, Zxid,
-    client::{ClientKind, GatewayRequest},
+    internal::{ClientKind, GatewayRequest},
     tree::{Filter, Identities, Secret},
 };
 use testkit::{log::LogCapture, ports};
@@ -38,7 +38,7 @@ fn a_worker_leaves_a_server_whose_connection_has_closed() {
 fn a_server_names_its_workers_and_forgets_their_routes() {
     let mut world = World::ready();
     let worker = world.start_worker("10.0.0.7:4242");
-    let loads = world.finish(worker.client_loads()).unwrap();
+    let loads = world.finish(quorate::internal::client_loads(&worker)).unwrap();
     assert!(format!("{loads:?}").contains("10.0.0.7:4242"), "{loads:?}");
     // Each route holds a clone of `routes`.
     assert!(Arc::strong_count(&world.routes) > 1);
@@ -52,12 +52,12 @@ fn the_load_of_a_server_still_counts_the_clients_of_a_gateway_that_has_ended() {
     let worker = world.start_worker("worker");
     let server = world.finish(worker.status()).unwrap().id;
     let writes_of = |world: &mut World, kind| {
-        let clients = world.finish(worker.client_loads()).unwrap().clients;
+        let clients = world.finish(quorate::internal::client_loads(&worker)).unwrap().clients;
         let rows = clients.iter().filter(|client| client.kind == kind);
         rows.map(|client| client.load.writes).sum::<u64>()
     };
     // The closure would announce the gateway's events, which this test does not read.
-    let gateway = world.client(server).gateway(|| {});
+    let gateway = quorate::internal::gateway(&world.client(server), || {});
     let open = GatewayRequest::Open {
         secret: Secret::from_bytes([7; 16]),
         ttl: 10 * SECOND,

@@ -1,6 +1,10 @@
 //! The calls of `Client` and `Session` that a service does not make for the application.
 
-use quorate::{Consistency::Linearizable, Filter, Identities, Quota, Secret, recipes::Layout};
+use quorate::{
+    Consistency::Linearizable,
+    service::Layout,
+    tree::{Filter, Identities, Quota, Secret},
+};
 
 use super::fixture::{Access, SECOND, Sim, on_member_and_remote, path, value};
 

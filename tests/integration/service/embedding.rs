@@ -16,12 +16,12 @@ use std::{
 };
 
 use quorate::{
-    ClusterId, Config, List, NodeId, Now, Zxid,
+    ClusterId, Config, Consistency, NodeId, Now, Zxid,
     client::{Client, LeaseState, Session},
     driver::{Host, Inbox, MemoryNetwork, SystemClock},
-    node::Consistency,
-    recipes::{Action, Election, Failure, Input, Layout, Lock, State},
-    service::{Service, Term},
+    node::recipes::{Action, Election, Failure, Input, Lock},
+    service::{Layout, Service, State, Term},
+    tree::List,
 };
 use tempfile::TempDir;
 

@@ -4,9 +4,10 @@
 
 use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use quorate::{
-    Error, Limits, Op, Service, Txn,
+    Error, Service,
+    options::Limits,
     service::{Partitioning, Term},
-    tree::ChildRange,
+    tree::{ChildRange, Op, Txn},
 };
 
 use super::fixture::{Access, SECOND, Sim, on_member_and_remote, path, value};

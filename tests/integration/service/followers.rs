@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    Acl, CreateMode, Filter, List, Op, Path, Rights, Txn,
+    Consistency, Path,
     client::Error,
-    node::Consistency,
     service::{Followed, Registration, Service},
+    tree::{Acl, CreateMode, Filter, List, Op, Rights, Txn},
 };
 
 use super::fixture::{

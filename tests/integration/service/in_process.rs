@@ -145,7 +145,7 @@ async fn dropping_a_test_cluster_stops_its_members_without_blocking() {
     drop(cluster);
     // The member waits for the job, which this thread has not polled yet.
     let has_stopped =
-        || matches!(member.health().check_alive(), Err(quorate::member::Unhealthy::Stopped(_)));
+        || matches!(member.health().check_alive(), Err(quorate::driver::Unhealthy::Stopped(_)));
     assert!(!has_stopped());
     assert!(job.await.unwrap().is_err());
     testkit::wait::until("the stop", has_stopped);

@@ -13,9 +13,9 @@ use std::{
 };
 
 use quorate::{
-    CreateMode, Op, Txn,
     client::{Error, LeaseState},
     service::{Service, Term},
+    tree::{CreateMode, Op, Txn},
 };
 
 use super::{

@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
-use quorate::{Check, Consistency, Guard, LimitName, Op, Txn, node::SubmitError};
+use quorate::{
+    Consistency,
+    error::SubmitError,
+    tree::{Check, Guard, LimitName, Op, Txn},
+};
 
 use super::fixture::{SECOND, on_member_and_remote, path, value};
 

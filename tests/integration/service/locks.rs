@@ -10,10 +10,10 @@ use std::{
 };
 
 use quorate::{
-    CreateMode, Identities, List, OpError, Rights,
+    Consistency,
     client::{Completion, Error},
-    node::Consistency,
     service::{Service, Term},
+    tree::{CreateMode, Identities, List, OpError, Rights},
 };
 use testkit::executor::Polled;
 

@@ -5,7 +5,7 @@
 //! would take several times the bound that it asserts.
 
 use peak_alloc::PeakAlloc;
-use quorate::{Filter, Limits};
+use quorate::{options::Limits, tree::Filter};
 
 use super::fixture::{Access, SECOND, Sim, has_run_in_child, path};
 

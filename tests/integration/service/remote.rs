@@ -6,9 +6,9 @@
 use std::net::TcpListener;
 
 use quorate::{
-    Filter,
     client::{Client, Completion, Error},
     service::Service,
+    tree::Filter,
 };
 use testkit::log::LogCapture;
 
@@ -85,7 +85,7 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
         process::{Command, Stdio},
     };
 
-    use quorate::{List, node::Consistency};
+    use quorate::{Consistency, tree::List};
     use testkit::example;
 
     use super::fixture::{LONG_TTL, wait_until};

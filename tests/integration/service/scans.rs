@@ -1,9 +1,15 @@
 //! Scans, bounded lists and range deletions. The tests keep their znodes below `/kv`.
 
 use quorate::{
-    Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,
-    OpError, Outcome, Principal, Relation, Rights, Txn, client::Scan, member::TestCluster,
-    node::SubmitError, tree::ChildRange,
+    Bytes, Consistency, Error,
+    client::Scan,
+    error::SubmitError,
+    member::TestCluster,
+    options::Limits,
+    tree::{
+        Acl, Check, ChildRange, Filter, Grant, Guard, LimitName, List, Op, OpError, Outcome,
+        Principal, Relation, Rights, Txn,
+    },
 };
 use testkit::length;
 
@@ -183,13 +189,6 @@ fn the_limit_of_a_deletion_in_steps_is_a_total_and_dropping_it_stops_it() {
         // The loop has deleted 2 * (0 + 3 + 10) znodes, and each dropped deletion only its first
         // step of 4. That leaves 66.
         assert_eq!(sim.wait(service.list("/kv")).unwrap().len(), 100 - 26 - 2 * 4);
-
-        #[expect(deprecated, reason = "it has been released")]
-        let mut released =
-            |limit| sim.wait(service.delete_range_in_steps(range.clone().limit(limit)));
-        // In the deprecated call, the limit is the size of each step instead of a total.
-        assert_eq!(released(0).unwrap().nodes, 0);
-        assert_eq!(released(3).map(|deletion| (deletion.nodes, deletion.steps)), Ok((66, 22)));
     }
 }
 
@@ -242,7 +241,7 @@ fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
 fn reserved_znodes_are_neither_deleted_as_a_range_nor_leased() {
     let mut sim = Sim::new(Access::Member);
     let service = sim.service(sim.local);
-    let lease = quorate::LeaseId::new(1);
+    let lease = quorate::tree::LeaseId::new(1);
     for op in [
         Op::DeleteRange(ChildRange::of(path("/"))),
         Op::DeleteRange(ChildRange::of(path("/")).prefix("zoo")),

@@ -17,11 +17,11 @@ use std::{
 };
 
 use quorate::{
-    List, NodeId,
+    Consistency, NodeId,
     client::{Error, LeaseState},
     member::MemberError,
-    node::Consistency,
     service::{Service, Term},
+    tree::List,
 };
 use testkit::executor::Polled;
 

@@ -3,8 +3,11 @@
 //! The tests use standalone members, which need no directory or socket.
 
 use quorate::{
-    Acl, Consistency, CreateMode, Identities, Member, Path, Rights, node::Image,
-    service::partition_of, tcp::ClusterSecret,
+    Consistency, Member, Path,
+    node::Image,
+    service::partition_of,
+    tcp::ClusterSecret,
+    tree::{Acl, CreateMode, Identities, Rights},
 };
 
 use super::fixture::SECOND;

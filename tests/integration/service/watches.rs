@@ -5,9 +5,10 @@
 //! `delete_in_steps`. The member must keep such a transaction long enough for its watches.
 
 use quorate::{
-    Detail, Error, Filter, Limits, List, Op, Service, Txn,
-    node::{SubmitError, Watch},
-    tree::ChildRange,
+    Error, Service,
+    error::SubmitError,
+    options::Limits,
+    tree::{ChildRange, Detail, Filter, List, Op, Txn, Watch},
 };
 
 use super::fixture::{Access, DEADLINE, Members, SECOND, Sim, connect, path};

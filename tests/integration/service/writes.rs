@@ -5,7 +5,11 @@
 
 use std::future::ready;
 
-use quorate::{CreateMode, List, Op, Rights, Txn, client::Error, node::Consistency};
+use quorate::{
+    Consistency,
+    client::Error,
+    tree::{CreateMode, List, Op, Rights, Txn},
+};
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 

@@ -18,7 +18,12 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Identities, Limits, Member, Release, member::Anchor};
+use quorate::{
+    Member,
+    member::Anchor,
+    options::{Limits, Release},
+    tree::Identities,
+};
 use tempfile::TempDir;
 use testkit::{ports, wait};
 

@@ -8,10 +8,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use fixtures::world::{World, numbers};
 use quorate::{
-    Bytes, ClusterId, Config, Consistency, CreateMode, Limits, NodeId, Path,
+    Bytes, ClusterId, Config, Consistency, NodeId, Path,
     client::Completion,
     driver::Host,
+    options::Limits,
     store::{Batch, BoxError, MemoryStore, Store},
+    tree::CreateMode,
 };
 use testkit::random::SplitMix;
 

@@ -10,9 +10,13 @@ use std::{collections::BTreeMap, fs, path::Path as Dir, sync::Arc, time::Duratio
 
 use fixtures::world::{World, numbers};
 use quorate::{
-    Bytes, ClusterId, Config, ConfigBuilder, Host, List, NodeId, Op, Path, Release, Service,
+    Bytes, ClusterId, Config, Host, NodeId, Path, Service,
     client::{Completion, Written},
-    wal::{Fault, Fs as _, Keep, MemoryFs, Wal, WalOptions},
+    internal::{Fault, Fs as _, MemoryFs},
+    options::{ConfigBuilder, Release},
+    sim::Keep,
+    tree::{List, Op},
+    wal::WalOptions,
 };
 use testkit::length;
 
@@ -255,7 +259,8 @@ impl Cluster {
         let mut draw = self.world.entropy();
         options.entropy = Some([draw(), draw()].concat().try_into().expect("32 bytes"));
         let disk = Arc::new(self.disks[&id].clone());
-        let opened = Wal::open_with(disk, Dir::new(DATA), config.cluster(), id, options);
+        let opened =
+            quorate::internal::open_wal(disk, Dir::new(DATA), config.cluster(), id, options);
         let host = Host::builder(config).open(opened.expect("the log opens"));
         self.world.add(host.expect("a later release opens the store"));
     }

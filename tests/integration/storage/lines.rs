@@ -6,7 +6,7 @@
 
 use std::{future::pending, time::Duration};
 
-use quorate::{Error, Release, service::Schedule};
+use quorate::{Error, options::Release, service::Schedule};
 use testkit::wait;
 use tokio::select;
 

@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path as Dir};
 
-use quorate::{Member, Release};
+use quorate::{Member, options::Release};
 use testkit::{ports, wait};
 
 use super::{

@@ -3,7 +3,7 @@
 //! That writer has left four positions in the anchor's record, and has deleted three of the
 //! schedules in the next cluster.
 
-use quorate::{Member, Release};
+use quorate::{Member, options::Release};
 
 use super::{
     anchored::Stage,

@@ -3,7 +3,7 @@
 //! The writer has deleted ranges of children, and put values under leases, in four rounds of the
 //! same writes. The module `releases` opens the writer's stores, and calls this check.
 
-use quorate::{List, View};
+use quorate::tree::{List, View};
 
 use super::releases::path;
 

@@ -9,7 +9,7 @@
 
 use std::{fs, time::Duration};
 
-use quorate::{ClusterId, Config, NodeId, Release, Service};
+use quorate::{ClusterId, Config, NodeId, Service, options::Release};
 
 use super::{
     anchored::{Instance, Stage, check_two_voters},

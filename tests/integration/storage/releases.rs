@@ -25,11 +25,11 @@ use bytes::Buf as _;
 use fixtures::world::{Server, World, numbers};
 use flate2::read::GzDecoder;
 use quorate::{
-    Bytes, ClusterId, Config, CreateMode, DigestId, Identities, Identity, Limits, List, NodeId,
-    Now, Path, Release, Service, View,
+    Bytes, ClusterId, Config, Consistency, NodeId, Now, Path, Service,
     driver::{Host, Inbox, MemoryNetwork, Storage},
-    node::Consistency,
+    options::{Limits, Release},
     store::{Batch, BoxError, Change, Store},
+    tree::{CreateMode, DigestId, Identities, Identity, List, View},
 };
 use tempfile::TempDir;
 

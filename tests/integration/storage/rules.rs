@@ -6,7 +6,7 @@
 //! store has the case for which it was written.
 
 use fixtures::world::World;
-use quorate::Stat;
+use quorate::tree::Stat;
 
 use super::releases::{V0_1, V0_2, V0_4, V0_8, children, first_host, open_single, path};
 

@@ -15,8 +15,9 @@ use std::{
 };
 
 use quorate::{
-    Limits, Member,
-    wal::{Fs as _, OsFs},
+    Member,
+    internal::{Fs as _, OsFs},
+    options::Limits,
 };
 use testkit::{ports, wait};
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use quorate::{ClusterId, Config, Error, NodeId, Release, Service, service::Schedule};
+use quorate::{ClusterId, Config, Error, NodeId, Service, options::Release, service::Schedule};
 use tokio::select;
 
 use super::releases::{check_recovered, copy, open, stores};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use fixtures::world::World;
-use quorate::Release;
+use quorate::options::Release;
 use tempfile::TempDir;
 
 use super::releases::{

@@ -8,8 +8,9 @@
 use std::time::Duration;
 
 use quorate::{
-    Lifetime, List, Release, View,
-    service::operating::{Run, RunOutcome, SessionRecord, drain_marker},
+    internal::operating::{Run, RunOutcome, SessionRecord, drain_marker},
+    options::Release,
+    tree::{Lifetime, List, View},
 };
 
 use super::releases::path;

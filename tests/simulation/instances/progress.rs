@@ -14,9 +14,9 @@ use super::World;
 use crate::{
     client::{Completion, Error, Written},
     id::NodeId,
-    node::Consistency,
     op::Stat,
     path::Path,
+    request::Consistency,
     sim::{Cluster, runner::Runner as _},
 };
 

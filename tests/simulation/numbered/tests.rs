@@ -10,10 +10,11 @@ use super::{Conditions, World, run_numbered, voters, worker_of};
 use crate::{
     client::{Completion, Error},
     driver::{Unhealthy, numbered},
-    node::{MembershipError, RequestError, Waiting},
+    node::Waiting,
     op::OpError,
     path::Path,
     recipes::State,
+    request::{MembershipError, RequestError},
     service::Service,
     sim::{packet::Payload, runner::Runner as _},
     wire::{Body, Frame},

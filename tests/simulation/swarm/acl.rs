@@ -15,12 +15,13 @@ use bytes::Bytes;
 use crate::{
     client::{Changes, Client, Completion, Session, Watcher, Written},
     namespace::View,
-    node::{Caller, Consistency, ReadOp, ReadOutcome, Watch},
+    node::{Caller, ReadOp, ReadOutcome},
     op::{
         Acl, CreateMode, Detail, DigestId, Event, Filter, Grant, Identities, Identity, List, Op,
         Principal, Rights, Stat, Txn,
     },
     path::Path,
+    request::{Consistency, Watch},
     sim::{Rng, check::Leaks, rng::mix},
 };
 

@@ -14,9 +14,10 @@ use std::{
 use crate::{
     client::{Answer, Completion, Watcher},
     id::Zxid,
-    node::{Consistency, ReadOp},
+    node::ReadOp,
     op::Filter,
     path::Path,
+    request::Consistency,
     sim::Instance,
 };
 

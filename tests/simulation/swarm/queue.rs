@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 
 use crate::{
     client::{Completion, Error, Session, SessionKey, Written},
-    node::{Consistency, RequestError, Unknown},
     op::{CreateMode, Stat},
     path::Path,
+    request::{Consistency, RequestError, Unknown},
     sim::check::ExactlyOnce,
 };
 

@@ -26,9 +26,9 @@ use super::{
 use crate::{
     client::{Completion, Error, Written},
     id::NodeId,
-    node::Consistency,
     op::{CreateMode, OpError},
     path::Path,
+    request::Consistency,
     sim::{Cluster, Rng, Violation, check::check_restores, machine::Machine, world::World},
 };
 

@@ -11,9 +11,10 @@ use std::time::Duration;
 use crate::{
     client::{Client, Completion, Error, Session},
     id::NodeId,
-    node::{Consistency, Status},
+    node::Status,
     op::{CreateMode, Filter},
     path::Path,
+    request::Consistency,
     sim::{Cluster, Rng, Violation},
 };
 

@@ -28,9 +28,10 @@ use crate::{
     client::{Answer, Completion, Error, Session, Watcher, Written},
     id::{NodeId, Zxid},
     namespace::View,
-    node::{Consistency, ReadOp, Watch},
+    node::ReadOp,
     op::{CreateMode, Filter, OpError, Outcome, Stat},
     path::Path,
+    request::{Consistency, Watch},
     sim::{
         Application, Instance,
         check::{Operation, Seen},

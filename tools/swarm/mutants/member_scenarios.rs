@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quorate::{
     Error, NodeId, Path,
+    internal::operating::{Eviction, evict},
     options::Limits,
-    recipes::State,
-    service::operating::{Eviction, evict},
+    service::State,
     sim::{Builder, Cluster, Violation},
     tree::{CreateMode, List, Op, Txn},
 };

@@ -13,7 +13,7 @@ mod verdict;
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::ExitCode};
 
-use quorate::mutant::Mutant;
+use quorate::internal::Mutant;
 
 use crate::{batch::Batch, options, options::Options, reproduce::CARGO_RUN, totals::clock};
 

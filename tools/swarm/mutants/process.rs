@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::mutant::Mutant;
+use quorate::internal::Mutant;
 
 use super::scenario::Scenario;
 

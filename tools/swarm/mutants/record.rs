@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, fs};
 
-use quorate::mutant::Mutant;
+use quorate::internal::Mutant;
 
 /// The recorded seeds, by the name of the mutant.
 #[derive(PartialEq, Eq, Debug, Default)]

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use quorate::{
-    internal::simulation::{
-        MachineKind, Swarm, run_anchor_swarm, run_anchored, run_deployment, run_idle,
-        run_instances, run_numbered, run_offender, run_outages, run_recovery, run_schedules,
-        run_stops, run_tie_breaks,
+    internal::{
+        Mutant,
+        simulation::{
+            MachineKind, Swarm, run_anchor_swarm, run_anchored, run_deployment, run_idle,
+            run_instances, run_numbered, run_offender, run_outages, run_recovery, run_schedules,
+            run_stops, run_tie_breaks,
+        },
     },
-    mutant::Mutant,
     sim::{Cluster, FaultKind, Faults, Plan, Violation},
 };
 

@@ -5,11 +5,7 @@
 
 use std::{path::PathBuf, time::Instant};
 
-use quorate::{
-    Consistency, Member, Path,
-    node::Role,
-    tree::{Filter, Op, Txn},
-};
+use quorate::{Consistency, Member, Path, status::Role, tree::{Filter, Op, Txn}};
 use tokio::sync::mpsc::UnboundedSender;
 
 struct Quorate {

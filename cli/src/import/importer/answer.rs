@@ -3,7 +3,7 @@
 
 use std::{fmt, sync::mpsc::Receiver};
 
-use quorate::zookeeper::{ErrorCode, OpCode, Response};
+use quorate::internal::zookeeper::{ErrorCode, OpCode, Response};
 
 /// The pending response to a request in flight.
 pub(crate) struct PendingResponse {

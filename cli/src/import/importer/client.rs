@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::{PathRecord, Request};
+use quorate::internal::zookeeper::{PathRecord, Request};
 
 use super::{
     answer::{Error, PendingResponse},

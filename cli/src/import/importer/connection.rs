@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use quorate::zookeeper::{AuthPacket, ConnectRequest, ConnectResponse, OpCode, Request, Response};
+use quorate::internal::zookeeper::{
+    AuthPacket, ConnectRequest, ConnectResponse, OpCode, Request, Response,
+};
 
 use super::answer::PendingResponse;
 

@@ -4,7 +4,7 @@
 //! No request can set a znode's version or ACL version (`aversion`). To preserve them, the import
 //! repeats a write until the target's counter has reached the source's.
 
-use quorate::zookeeper::ErrorCode;
+use quorate::internal::zookeeper::ErrorCode;
 
 use super::{
     answer::Error,

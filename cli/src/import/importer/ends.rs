@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use quorate::zookeeper::ErrorCode;
+use quorate::internal::zookeeper::ErrorCode;
 
 use super::{
     answer::Error,

@@ -1,6 +1,8 @@
 //! Reads a znode through the ZooKeeper protocol.
 
-use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, StatRecord, WatchedRequest};
+use quorate::internal::zookeeper::{
+    ErrorCode, PathRecord, Request, Response, StatRecord, WatchedRequest,
+};
 
 use super::{
     answer::Error,

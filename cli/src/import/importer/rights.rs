@@ -3,8 +3,8 @@
 use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 use quorate::{
-    Acl,
-    zookeeper::{AclEntry, Id, ImportError, StoreBuilder},
+    internal::zookeeper::{AclEntry, Id, ImportError, StoreBuilder},
+    tree::Acl,
 };
 
 /// An ACL entry in ZooKeeper's form, which may have a scheme that quorate does not support.

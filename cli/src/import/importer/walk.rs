@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::ErrorCode;
+use quorate::internal::zookeeper::ErrorCode;
 
 use super::{
     answer::Error,

@@ -3,7 +3,7 @@
 //! No request can set a version or a sequence number, but each write raises such a counter by 1. To
 //! save space, only the last repetition carries the data.
 
-use quorate::zookeeper::{
+use quorate::internal::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,
     Response, SetAclRequest, SetDataRequest, VersionRequest,
 };

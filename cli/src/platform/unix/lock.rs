@@ -24,11 +24,9 @@ use clap::{Args, ValueHint, value_parser};
 use quorate::{
     Consistency, Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
-    node::RequestError,
-    service::{
-        Term,
-        operating::{FailedJob, LastFailure},
-    },
+    error::RequestError,
+    internal::operating::{FailedJob, LastFailure},
+    service::Term,
 };
 use signal_hook::consts::SIGINT;
 

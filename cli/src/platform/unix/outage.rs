@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate::{
     Error,
     client::{Client, Completion},
-    node::{Status, SubmitError},
+    error::SubmitError,
+    status::Status,
 };
 
 use crate::cluster::Cluster;

@@ -50,7 +50,7 @@ impl ZooKeeperData {
 
     /// Warns if ZooKeeper has run since the store in `data` was last written.
     pub(crate) fn warn_if_newer_than(&self, data: &Path) {
-        let written = newest(data, quorate::wal::is_store_file).ok().flatten();
+        let written = newest(data, quorate::internal::is_store_file).ok().flatten();
         if written.is_some_and(|written| written < self.modified) {
             console::log(format_args!(
                 "warning: ZooKeeper has written to {} after quorate last wrote to {}, and those \

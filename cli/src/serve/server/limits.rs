@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quorate::{
-    Limits,
+    Consistency,
     client::{Client, Completion},
-    node::{Consistency, Status},
+    options::Limits,
+    status::Status,
 };
 
 use super::Options;

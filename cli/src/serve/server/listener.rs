@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{
-    node::Status,
+    status::Status,
     zookeeper::{ListenerOptions, ServerAddress},
 };
 use slog::Logger;

@@ -99,7 +99,7 @@ impl Member {
         let own =
             options.peers.iter().flatten().find(|(other, _)| numbered::is_same_server(**other, id));
         if let Some((_, own)) = own.filter(|(_, own)| !numbered::is_wildcard(own)) {
-            handle.set_own_address(own.clone());
+            quorate::internal::set_own_address(&handle, own.clone());
         }
         // These actions dial the member's first peers.
         for action in supervisor.member_started(id) {
@@ -193,5 +193,6 @@ fn configure(
     let config = config.logger(logger.clone());
     // The options do not include the size of the watch history. `default_history` lets a new
     // cluster use its default size, although `limits` is called.
-    Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)
+    let config = quorate::internal::with_default_history(config.limits(options.limits()));
+    Ok(config.found_at_once(at_once).build()?)
 }

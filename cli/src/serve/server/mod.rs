@@ -31,12 +31,15 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use quorate::driver::numbered;
+pub(crate) use quorate::internal::numbered;
 use quorate::{
     NodeId,
-    driver::numbered::{Action, Controller, Supervisor},
-    node::Status,
-    zookeeper::{Listener, Monitor, ServerAddress},
+    internal::{
+        numbered::{Action, Controller, Supervisor},
+        zookeeper::Monitor,
+    },
+    status::Status,
+    zookeeper::{Listener, ServerAddress},
 };
 use slog::Logger;
 
@@ -139,7 +142,7 @@ impl Server<'_> {
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         // This runs the supervisor's membership changes, one at a time.
         let mut membership = Controller::new(client.clone());
-        let monitor = listener.monitor();
+        let monitor = quorate::internal::zookeeper::monitor(&listener);
         // The request for a status is kept across turns, so that a member that hangs gets only one,
         // and the loop still notices `stop`.
         let mut pending = None;

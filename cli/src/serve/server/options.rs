@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::{Arg, Args, Command, builder::TypedValueParser, error::ErrorKind, parser::ValueSource};
-use quorate::{ClusterId, DigestId, NodeId, tcp::parse_peers, zookeeper::Word};
+use quorate::{ClusterId, NodeId, tcp::parse_peers, tree::DigestId, zookeeper::Word};
 
 use super::{numbered, values};
 

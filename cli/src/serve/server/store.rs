@@ -4,7 +4,8 @@ use std::{fs, path::Path, sync::Arc};
 
 use quorate::{
     ClusterId, NodeId,
-    wal::{OsFs, WalError, is_store_file},
+    internal::{OsFs, is_store_file},
+    wal::WalError,
 };
 
 use super::{

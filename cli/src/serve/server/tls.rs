@@ -82,7 +82,7 @@ impl Options {
             // This server's own line has a host such as `0.0.0.0`, so it does not know the name by
             // which its peers list it, and cannot check its own certificate for that name.
             Some(hosts) if self.zoo_cfg.has_wildcard_host => {
-                members.accept_hosts(hosts).with_unknown_own_name()
+                quorate::internal::with_unknown_own_name(members.accept_hosts(hosts))
             }
             Some(hosts) => members.accept_hosts(hosts),
             None => members.accept_any_name(),

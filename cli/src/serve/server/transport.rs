@@ -1,5 +1,5 @@
 //! Connects a server's TCP transport to its supervisor, the sans-IO policy in
-//! `quorate::driver::numbered` that decides which members to dial.
+//! `quorate::internal::numbered` that decides which members to dial.
 
 use quorate::tcp::{PeerStatus, TcpHandle};
 

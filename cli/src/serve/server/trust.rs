@@ -11,8 +11,8 @@ use std::{
 };
 
 use quorate::{
-    Identity,
     tcp::{ClusterSecret, TcpError, TcpOptions},
+    tree::Identity,
 };
 use slog::Logger;
 

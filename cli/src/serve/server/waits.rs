@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::node::{DiskFault, Ended, Status, Waiting};
+use quorate::status::{DiskFault, Ended, Status, Waiting};
 
 use super::{Options, existing::ZooKeeperData, numbered::Stop};
 use crate::console;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use quorate::service::operating::{Run, RunOutcome};
+use quorate::internal::operating::{Run, RunOutcome};
 
 use super::holder_link;
 use crate::{

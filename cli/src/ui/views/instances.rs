@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use quorate::SessionId;
+use quorate::tree::SessionId;
 
 use super::{command, head, job_link, paginate, table};
 use crate::{

@@ -115,9 +115,18 @@ fn a_new_store_whose_snapshot_is_damaged_does_not_fall_back_to_an_empty_tree() {
             at.into_iter().for_each(|at| file[at] ^= 1);
         });
     }
-    let fs = std::sync::Arc::new(quorate::wal::OsFs);
+    let fs = std::sync::Arc::new(quorate::internal::OsFs);
     let id = NodeId::new(1).unwrap();
-    assert!(quorate::wal::Wal::open(fs, &store, ClusterId::named("zookeeper"), id).is_err());
+    assert!(
+        quorate::internal::open_wal(
+            fs,
+            &store,
+            ClusterId::named("zookeeper"),
+            id,
+            Default::default()
+        )
+        .is_err()
+    );
 }
 
 #[test]

@@ -14,9 +14,9 @@ mod running_cluster;
 use std::{fs, path::Path, process::Command};
 
 use quorate::{
-    ClusterId, Config, DigestId, Identities, NodeId, Stat, View,
+    ClusterId, Config, Consistency, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::Consistency,
+    tree::{DigestId, Identities, Stat, View},
     zookeeper::{Listener, ListenerOptions},
 };
 use tempfile::TempDir;
@@ -127,14 +127,14 @@ impl Member {
         String::from_utf8(self.view().read(&path(at)).unwrap().0.into()).unwrap()
     }
 
-    fn acl(&self, at: &str) -> Vec<quorate::Grant> {
+    fn acl(&self, at: &str) -> Vec<quorate::tree::Grant> {
         self.view().acl(&path(at)).unwrap().0.grants().to_vec()
     }
 
     /// Creates a sequential znode, and returns its path.
     fn create_next(&self, prefix: &str) -> String {
         let prefix = quorate::Path::sequential_prefix(prefix).unwrap();
-        let mode = quorate::CreateMode::PersistentSequential;
+        let mode = quorate::tree::CreateMode::PersistentSequential;
         let written = self.driver.client().create_sequential(prefix, "", mode).wait().unwrap();
         written.path().unwrap().to_string()
     }

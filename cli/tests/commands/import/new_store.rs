@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate::{Lifetime, Principal, Rights};
+use quorate::tree::{Lifetime, Principal, Rights};
 
 use super::{files::TIME_MS, *};
 

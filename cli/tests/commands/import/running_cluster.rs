@@ -3,7 +3,7 @@
 //! A client cannot set a *counter* (a version, an ACL version or the next sequence number), so the
 //! import raises it by repeating writes, at most `--counters-max` times for each.
 
-use quorate::CreateMode;
+use quorate::tree::CreateMode;
 
 use super::*;
 

@@ -5,7 +5,7 @@
 //! lines, its `leaving` has numbers, and its `members` replaces the whole list. A `config_id` of -1
 //! makes it unconditional.
 
-use quorate::zookeeper::proto::{
+use quorate::internal::zookeeper::{
     ConnectRequest, ReconfigRequest, Request, Response, WatchedRequest,
 };
 

@@ -83,7 +83,11 @@ mod tests {
     use std::{collections::VecDeque, time::Duration};
 
     use super::{super::RemoteSession, *};
-    use crate::{Boot, ClusterId, Config, NodeId, Path, SessionId, StoreId, Zxid, node::Restored};
+    use crate::{
+        ClusterId, Config, NodeId, Path, Zxid,
+        id::{Boot, SessionId, StoreId},
+        node::Restored,
+    };
 
     #[test]
     fn a_claim_that_the_node_does_not_track_leaves_no_entry() {

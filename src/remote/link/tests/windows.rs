@@ -459,7 +459,8 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
             tell(&mut link, first[0], content(0, &[("/a/b", &data)], true));
         } else {
             let children = vec![Child { name: "b".into(), stat: None, data: Some(data.into()) }];
-            let page = Page { children, resume: None, stat: crate::Stat::default(), count: None };
+            let page =
+                Page { children, resume: None, stat: crate::op::Stat::default(), count: None };
             let result = Ok(Some(Outcome::Listed(page)));
             tell(&mut link, first[0], ServerPayload::Reply { zxid: Zxid::ZERO, result });
         }

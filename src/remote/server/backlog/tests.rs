@@ -417,7 +417,7 @@ fn a_client_that_does_not_read_its_responses_or_confirmations_pauses_the_reading
         // This answers the watch of the fixture.
         backlog.push(ServerMessage {
             number: 1,
-            what: ServerPayload::Armed { zxid: Zxid::ZERO, lineage: crate::Lineage::NONE },
+            what: ServerPayload::Armed { zxid: Zxid::ZERO, lineage: crate::id::Lineage::NONE },
         });
         sent(&mut backlog);
         for number in 0..1_024 {

@@ -8,10 +8,10 @@ use std::{convert::identity, time::Duration};
 
 use super::{RemoteClient, held, path};
 use crate::{
-    CreateMode, Limits,
     client::{Error, LockGuard, Session, call::Start},
+    config::Limits,
     driver::tests::Testbed,
-    op::{Acl, Grant, Principal, Rights},
+    op::{Acl, CreateMode, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
     remote::{ServerMessage, ServerPayload},
     request::{Claim, ClaimStatus, Endpoint as _, Request},

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::{RemoteClient, path};
 use crate::{
-    CreateMode, Filter, List, Path,
+    Path,
     client::{Error, LeaseState, Watcher},
     driver::tests::Testbed,
-    node::{Consistency, Detach, Watch, WatchEnd},
+    op::{CreateMode, Filter, List},
     remote::ServerPayload,
+    request::{Consistency, Detach, Watch, WatchEnd},
     service::Service,
 };
 
@@ -298,8 +299,11 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
 #[test]
 #[ignore = "slow"]
 fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() {
-    let short_history = |config: crate::ConfigBuilder| {
-        config.limits(crate::Limits { history_count_max: 10, ..crate::Limits::default() })
+    let short_history = |config: crate::config::ConfigBuilder| {
+        config.limits(crate::config::Limits {
+            history_count_max: 10,
+            ..crate::config::Limits::default()
+        })
     };
     let mut out = RemoteClient::of(Testbed::configured(short_history));
     let mut watcher = out.wait(out.client.watch(Filter::Node(path("/quiet")), None)).unwrap();

@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::BytesMut;
 
 use crate::{
-    CreateMode, EventKind, Filter, List, NodeId, OpError, Path,
+    NodeId, Path,
     client::{Client, Error, LeaseState, LockGuard, Session, SessionKey, call::Call},
     driver::{
         HostContext, Inbox, LinkLoop,
@@ -26,14 +26,13 @@ use crate::{
             failures::{fill_up, on_disks},
         },
     },
-    node::{Consistency, Detach, RequestError, SubmitError},
-    op::{Identities, Identity},
+    op::{CreateMode, EventKind, Filter, Identities, Identity, List, OpError},
     recipes::State,
     remote::{
         ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, RemoteQueue, ServerMessage,
         ServerPayload,
     },
-    request::Unknown,
+    request::{Consistency, Detach, RequestError, SubmitError, Unknown},
     service::Service,
     task::Clock,
 };

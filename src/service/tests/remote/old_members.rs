@@ -6,8 +6,10 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use crate::{
-    ClusterId, Consistency, Error, Filter, Lineage, NodeId, Path, Service,
+    ClusterId, Consistency, Error, NodeId, Path, Service,
     driver::ClientHost,
+    id::Lineage,
+    op::Filter,
     remote::{Channel, MemberState, Packet, ServerMessage, ServerPayload},
     request::SubmitError,
 };

@@ -308,7 +308,7 @@ fn an_instance_warns_if_another_client_has_taken_the_place_of_its_record() {
         mode: CreateMode::Persistent,
         acl: None,
     };
-    test.fleet.wait(test.service("b").txn(crate::Txn::all([delete, create]))).unwrap();
+    test.fleet.wait(test.service("b").txn(crate::op::Txn::all([delete, create]))).unwrap();
     test.fleet.run_for(8 * SECOND);
     assert_eq!(test.count("another client has created a znode in its place"), 1);
 }

@@ -127,7 +127,8 @@ fn a_registration_that_its_service_may_not_read_is_created_again() {
         fleet.run_for(SECOND);
         fleet.wait(here.update("still me")).unwrap();
         fleet.run_for(SECOND);
-        let admin = Service::new(fleet.client(0).with_identities(crate::Identities::superuser()));
+        let admin =
+            Service::new(fleet.client(0).with_identities(crate::op::Identities::superuser()));
         fleet.wait(admin.delete_tree("/workers")).unwrap();
         fleet.run_for(6 * SECOND);
         assert_eq!(children(fleet, "/workers"), 1);

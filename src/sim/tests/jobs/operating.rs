@@ -201,7 +201,7 @@ fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
         let eviction = pair.evict();
         pair.run(true, |jobs| KINDS.iter().all(|kind| !jobs[0].holds(*kind)));
         assert!(pair.fleet.cluster.now() - start < SECOND);
-        let write = crate::Txn::new(Op::Exists { path: Path::root() }).guard(fence);
+        let write = crate::op::Txn::new(Op::Exists { path: Path::root() }).guard(fence);
         assert!(pair.fleet.wait(pair.jobs[0].service.txn(write)).is_err());
         pair.await_takeover();
         pair.run(true, |_| eviction.is_finished());
@@ -329,7 +329,7 @@ fn a_name_must_fit_into_a_path_and_a_record() {
 }
 
 /// Returns the report of the session that holds `term`, if that has been written.
-fn report(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)> {
+fn report(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::op::Stat)> {
     let client = fleet.client(2);
     let claim = fleet.wait(client.exists(&term.fence().path, Consistency::Linearizable));
     let session = claim.unwrap().unwrap().owner.unwrap().session();

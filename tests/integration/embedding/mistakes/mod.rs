@@ -16,7 +16,7 @@ mod waits;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate::{Bytes, ClusterId, Config, ConfigBuilder, NodeId};
+use quorate::{Bytes, ClusterId, Config, NodeId, options::ConfigBuilder};
 
 #[test]
 fn the_tests_commit_exactly_the_mistakes_of_the_manual() {

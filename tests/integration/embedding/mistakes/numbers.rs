@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use quorate::{
-    CreateMode, Path,
+    Path,
     error::SubmitError,
     node::{Attachment, Misuse, Output, Request, Seq},
-    tree::{Op, Txn},
+    tree::{CreateMode, Op, Txn},
 };
 
 use super::nodes::{Nodes, put};

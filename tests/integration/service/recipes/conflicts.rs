@@ -7,8 +7,7 @@ use std::{future::pending, time::Duration};
 
 use quorate::{
     Error, Service,
-    recipes::Layout,
-    service::{Partitioning, Schedule},
+    service::{Layout, Partitioning, Schedule},
 };
 
 use super::SETTLE;
@@ -64,7 +63,7 @@ fn refused(sim: &mut Sim, service: &Service, call: Use, path: &str) -> Error {
 /// Returns a cluster with the default grace period for containers, which is so long that none is
 /// deleted while a test compares trees.
 fn start() -> (Sim, Service) {
-    let sim = Sim::with_limits(Access::Member, quorate::Limits::default());
+    let sim = Sim::with_limits(Access::Member, quorate::options::Limits::default());
     let service = sim.service(sim.local);
     (sim, service)
 }

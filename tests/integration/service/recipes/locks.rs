@@ -2,7 +2,12 @@
 
 use std::{future::pending, time::Duration};
 
-use quorate::{Error, Op, Txn, node::RequestError, recipes::Layout};
+use quorate::{
+    Error,
+    error::RequestError,
+    service::Layout,
+    tree::{Op, Txn},
+};
 
 use super::{Log, SETTLE, contend, granted};
 use crate::service::fixture::{SECOND, on_member_and_remote, path, value};

@@ -8,8 +8,9 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::{
-    Acl, Consistency, Error, Grant, NodeId, Path, Principal, Rights, Service,
+    Consistency, Error, NodeId, Path, Service,
     sim::{Cluster, Program},
+    tree::{Acl, Grant, Principal, Rights},
 };
 use testkit::{executor::Polled, length};
 

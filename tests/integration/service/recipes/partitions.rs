@@ -11,8 +11,9 @@ use std::{
 };
 
 use quorate::{
-    Error, Op, Rights, Service,
+    Error, Service,
     service::{Assignment, Group, Partitioning, Term},
+    tree::{Op, Rights},
 };
 
 use super::{Log, SETTLE};

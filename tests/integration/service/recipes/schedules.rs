@@ -11,8 +11,9 @@ use std::{
 };
 
 use quorate::{
-    Error, Op, Service, Txn,
+    Error, Service,
     service::{Schedule, Term},
+    tree::{Op, Txn},
 };
 
 use super::{Log, SETTLE};

@@ -5,8 +5,9 @@ use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
 
 use futures_util::FutureExt;
 use quorate::{
-    Acl, Consistency, CreateMode, Error, Grant, Identities, Op, Path, Principal, Rights, Service,
-    recipes::Layout, service::Lock,
+    Consistency, Error, Path, Service,
+    service::{Layout, Lock},
+    tree::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
 };
 
 use super::{Log, SETTLE, contend, granted};

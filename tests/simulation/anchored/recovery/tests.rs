@@ -12,10 +12,7 @@ use crate::{
     id::Secret,
     service::{Schedule, Service, Term},
     sim::{clients::ClientKind, sleep},
-    zookeeper::{
-        Connection, ConnectionOptions, Watches,
-        proto::{ConnectRequest, Request},
-    },
+    zookeeper::{ConnectRequest, Connection, ConnectionOptions, Request, Watches},
 };
 
 #[test]

@@ -88,7 +88,8 @@ impl Deployment {
         let id = self.status(2).ok_or("pod 2 is down")?.id;
         let client = self.cluster.client(self.cluster.machines[2].id).ok_or("pod 2 is down")?;
         self.anchor().unreachable_from.extend([0, 1]);
-        let _transfer = client.with_identities(crate::Identities::superuser()).transfer_leader(id);
+        let _transfer =
+            client.with_identities(crate::op::Identities::superuser()).transfer_leader(id);
         self.wait_until("the leader applies the setting", |world| {
             world.status(2).is_some_and(|status| status.recovery.is_some())
         })?;

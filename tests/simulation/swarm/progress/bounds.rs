@@ -176,5 +176,5 @@ pub(super) fn margin(ttl: Duration) -> Duration {
 const DIAL_STAGGER: Duration = Duration::from_millis(250);
 /// Two thirds, less the allowance for drift; see `margin`.
 const MARGIN_PERCENT: u32 = 65;
-/// The default of [`Limits::session_ttl_min`](crate::Limits::session_ttl_min).
+/// The default of [`Limits::session_ttl_min`](crate::options::Limits::session_ttl_min).
 const TTL_MIN: Duration = Duration::from_secs(2);

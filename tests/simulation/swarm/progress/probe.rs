@@ -17,9 +17,9 @@ use std::{
 use super::bounds::Bounds;
 use crate::{
     client::{Client, Error, LeaseState, Session},
-    node::Consistency,
     op::CreateMode,
     path::Path,
+    request::Consistency,
     service::Service,
     sim::{Application, Instance, Program, Rng, sleep},
 };

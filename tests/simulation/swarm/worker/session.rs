@@ -14,9 +14,9 @@ use super::Worker;
 use crate::{
     client::{Completion, Error, Session, SessionKey},
     id::Secret,
-    node::{Detach, RequestError, Unknown},
     op::{Filter, Op},
     path::Path,
+    request::{Detach, RequestError, Unknown},
     sim::{
         Instance,
         swarm::{journal::Journal, queue::Queue},

@@ -8,7 +8,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
-use crate::{sim::check::ExactlyOnce, zookeeper::proto::ErrorCode};
+use crate::{sim::check::ExactlyOnce, zookeeper::ErrorCode};
 
 /// The appends of all clients. Each has the name of its session, and a growing number.
 #[derive(Debug, Default)]

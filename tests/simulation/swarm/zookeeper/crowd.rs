@@ -12,7 +12,7 @@ use crate::{
     client::Client,
     id::NodeId,
     sim::clients::Sockets,
-    zookeeper::proto::{Request, SetDataRequest, WatchRequest, WatchedRequest},
+    zookeeper::{Request, SetDataRequest, WatchRequest, WatchedRequest},
 };
 
 /// A group of clients. Each call fails if one of them loses its connection, or hears nothing for

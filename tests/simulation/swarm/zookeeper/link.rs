@@ -9,7 +9,7 @@ use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 use super::Purpose;
 use crate::{
     sim::clients::Socket,
-    zookeeper::proto::{ConnectRequest, ConnectResponse, OpCode, ReplyHeader, Request, Response},
+    zookeeper::{ConnectRequest, ConnectResponse, OpCode, ReplyHeader, Request, Response},
 };
 
 pub(super) struct Link {

@@ -14,7 +14,7 @@ use super::{EPHEMERAL_SEQUENTIAL, Purpose, create, link::Link};
 use crate::{
     id::Zxid,
     sim::{Instance, swarm::journal::Journal},
-    zookeeper::proto::{
+    zookeeper::{
         ErrorCode, PartResponse, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,
     },
 };

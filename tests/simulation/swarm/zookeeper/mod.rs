@@ -22,7 +22,7 @@ use super::journal::Journal;
 use crate::{
     id::NodeId,
     sim::{Application, Instance, clients::Sockets},
-    zookeeper::proto::{
+    zookeeper::{
         AclEntry, CreateRequest, ErrorCode, Id, OpCode, PathRecord, ReplyHeader, Request, Response,
         SetDataRequest, VersionRequest, WatchedRequest,
     },

@@ -14,7 +14,7 @@ use crate::{
         check::{Operation, Seen},
         swarm::{journal::Journal, worker::REGISTERS},
     },
-    zookeeper::proto::{
+    zookeeper::{
         ErrorCode, PathRecord, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,
     },
 };

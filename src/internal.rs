@@ -1,0 +1,153 @@
+//! What the project's command line, tests, benchmarks and fuzz targets need beyond the API.
+//!
+//! **Nothing here is stable.** The command line pins the exact version of this crate. A method that
+//! only these programs call is private to the crate, and a function in this module calls it.
+
+#[cfg(all(any(test, fuzzing, quorate_dev), feature = "wal"))]
+#[path = "../fuzz/harness/mod.rs"]
+pub mod fuzz;
+#[cfg(quorate_dev)]
+#[path = "../tests/simulation/exports.rs"]
+pub mod simulation;
+
+/// The supervisor and the membership changes of servers with fixed numbers.
+#[cfg(feature = "driver")]
+pub mod numbered {
+    pub use crate::driver::numbered::*;
+}
+
+/// An operator's view of jobs, and the commands that act on them.
+#[cfg(feature = "driver")]
+pub mod operating {
+    pub use crate::service::operating::*;
+}
+
+/// ZooKeeper's wire records, the import of its data, and the probes of a listener.
+///
+/// Requests and responses can both be encoded and decoded, so they serve clients as well as
+/// servers. On the wire, each packet is preceded by its length as a 4-byte big-endian integer.
+#[cfg(feature = "zookeeper")]
+pub mod zookeeper {
+    pub use crate::zookeeper::{
+        code::{ErrorCode, EventType, OpCode, WatcherType},
+        import::{ImportError, StoreBuilder},
+        jute::JuteError,
+        monitor::Monitor,
+        record::*,
+        request::Request,
+        response::{PartResponse, Response},
+    };
+
+    /// Returns a handle for the probes and metrics of a listener.
+    pub fn monitor(listener: &crate::zookeeper::Listener) -> Monitor {
+        listener.monitor()
+    }
+}
+
+use std::{collections::BTreeSet, io};
+
+#[cfg(feature = "driver")]
+use crate::client::{Client, Completion};
+#[cfg(feature = "wal")]
+pub use crate::wal::{
+    fs::{Fs, FsFile, OsFs},
+    memory::{Fault, Keep, MemoryFs, Unsynced},
+    names::is_store_file,
+};
+#[cfg(feature = "driver")]
+pub use crate::{
+    client::{
+        gateway::Gateway,
+        state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
+    },
+    driver::log::Log,
+};
+use crate::{
+    config::ConfigBuilder,
+    id::NodeId,
+    node::{Image, Status},
+    op::Txn,
+};
+#[cfg(feature = "wal")]
+use crate::{
+    id::ClusterId,
+    node::Restored,
+    wal::{Wal, WalError, WalOptions},
+};
+pub use crate::{
+    mutant::Mutant,
+    namespace::Replica,
+    node::{reporting::elections::Election, snapshot::transfer::BackupSummary},
+    request::{ClientKind, ClientLoad, ClientLoads, Load},
+};
+
+/// Opens a log on any file system.
+///
+/// # Errors
+///
+/// Fails like [`Wal::open_with`].
+#[cfg(feature = "wal")]
+pub fn open_wal(
+    fs: std::sync::Arc<dyn Fs>,
+    dir: &std::path::Path,
+    cluster: ClusterId,
+    node: NodeId,
+    options: WalOptions,
+) -> Result<(Wal, Restored), WalError> {
+    Wal::open_on(fs, dir, cluster, node, options)
+}
+
+/// Verifies a backup, and describes it.
+///
+/// # Errors
+///
+/// Fails like [`Image::read_backup`].
+pub fn summarize_backup(reader: impl io::Read) -> io::Result<BackupSummary> {
+    Image::summarize_backup(reader)
+}
+
+/// Returns the latest losses of a leader, oldest first.
+pub fn elections(status: &Status) -> &[Election] {
+    &status.elections
+}
+
+/// Returns the best voter to take over from the leader, other than those in `excluded`.
+pub fn next_leader(status: &Status, excluded: &BTreeSet<NodeId>) -> Option<NodeId> {
+    status.next_leader(excluded)
+}
+
+/// Lets a new cluster choose the size of its history, although the limits were set.
+pub fn with_default_history(config: ConfigBuilder) -> ConfigBuilder {
+    config.default_history()
+}
+
+/// Makes the values of puts and sets stay until they are deleted, as those of `Service::put` do.
+pub fn lasting(txn: Txn) -> Txn {
+    txn.lasting()
+}
+
+/// Returns the clients of the member that a remote client is connected to.
+#[cfg(feature = "driver")]
+pub fn client_loads(client: &Client) -> Completion<ClientLoads> {
+    client.client_loads()
+}
+
+/// Creates a gateway, through which a protocol adapter serves its clients.
+#[cfg(feature = "driver")]
+pub fn gateway(client: &Client, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
+    client.gateway(wake)
+}
+
+/// Sets the address under which the peers know this member.
+#[cfg(feature = "tcp")]
+pub fn set_own_address(transport: &crate::tcp::TcpHandle, address: String) {
+    transport.set_own_address(address);
+}
+
+/// Skips the check that this member's own certificate has a member's name.
+#[cfg(feature = "tls-no-provider")]
+pub fn with_unknown_own_name(
+    certificates: crate::tls::MemberCertificates,
+) -> crate::tls::MemberCertificates {
+    certificates.with_unknown_own_name()
+}
