@@ -270,7 +270,8 @@ fn start_hosts(dir: &std::path::Path) -> Outcome<Vec<Client>> {
         let config = Config::founding(ClusterId::named("calls"), id, ids.clone())
             .found_at_once(true)
             .build()?;
-        hosts.push(Host::manual(config, dir.join(format!("host-{id}")))?.with_disk_threads()?);
+        hosts
+            .push(Host::builder(config).open(dir.join(format!("host-{id}")))?.with_disk_threads()?);
     }
     let clients = hosts.iter().map(Host::client).collect();
     let inboxes: BTreeMap<NodeId, Inbox> =

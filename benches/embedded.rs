@@ -101,10 +101,14 @@ impl Cluster {
             hosts.push(match kind {
                 Kind::Driver => {
                     let inbox = Inbox::new();
-                    Host::open(config, &dir, network.connect(id, inbox.clone()), inbox)?
+                    Host::builder(config)
+                        .transport(network.connect(id, inbox.clone()), inbox)
+                        .open(dir.as_path())?
                 }
-                Kind::BlockingLoop | Kind::AsyncLoop => Host::manual(config, dir)?,
-                Kind::AsyncLoopWithDiskThreads => Host::manual(config, dir)?.with_disk_threads()?,
+                Kind::BlockingLoop | Kind::AsyncLoop => Host::builder(config).open(dir)?,
+                Kind::AsyncLoopWithDiskThreads => {
+                    Host::builder(config).open(dir)?.with_disk_threads()?
+                }
             });
         }
         let clients: Vec<Client> = hosts.iter().map(Host::client).collect();

@@ -90,7 +90,7 @@ fn three_members() -> World {
             .build()
             .unwrap();
         let transport = network.connect(id, inbox.clone());
-        world.add(Host::new(config, Log::Memory, restored, transport, inbox).unwrap());
+        world.add(Host::builder(config).transport(transport, inbox), Log::Memory.with(restored));
     }
     world
 }

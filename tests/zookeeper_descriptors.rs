@@ -40,7 +40,10 @@ fn who_waits_for_a_descriptor_is_served_when_there_is_one_and_nothing_spins() {
     let line = MemoryNetwork::new().connect(id, inbox.clone());
     let boot = Boot { counter: 1, nonce: 1 };
     let restored = Restored::new(StoreId::from_bytes([1; 16]), boot);
-    let host = Host::new(config, Log::Memory, restored, line, inbox).expect("it opens");
+    let host = Host::builder(config)
+        .transport(line, inbox)
+        .open(Log::Memory.with(restored))
+        .expect("it opens");
     let driver = Driver::spawn(host).expect("there are threads");
     let address = "127.0.0.1:0".parse().expect("an address");
     let options = ListenerOptions::default();

@@ -78,7 +78,9 @@ impl Cluster {
                     (Log::Memory, Restored::new(store, boot))
                 }
             };
-            drivers.push(Driver::spawn(Host::new(config, log, restored, line, inbox)?)?);
+            drivers.push(Driver::spawn(
+                Host::builder(config).transport(line, inbox).open(log.with(restored))?,
+            )?);
         }
         let mut this = Self { drivers, leader: 0 };
         this.leader = this.elected()?;

@@ -84,7 +84,9 @@ fn start() -> Result<Driver, Box<dyn Error>> {
     let line = MemoryNetwork::new().connect(id, inbox.clone());
     let store = StoreId::from_bytes([1; 16]);
     let restored = Restored::new(store, Boot { counter: 1, nonce: 1 });
-    Ok(Driver::spawn(Host::new(config, Log::Memory, restored, line, inbox)?)?)
+    Ok(Driver::spawn(
+        Host::builder(config).transport(line, inbox).open(Log::Memory.with(restored))?,
+    )?)
 }
 
 fn machine_cpu() -> Duration {

@@ -143,7 +143,10 @@ impl Restore {
         let inbox = Inbox::new();
         // The member has no peers, so its transport leads nowhere.
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(config, dir, network, inbox).map_err(|error| self.failure(&error))?;
+        let host = Host::builder(config)
+            .transport(network, inbox)
+            .open(dir)
+            .map_err(|error| self.failure(&error))?;
         let driver = Driver::spawn(host).map_err(|error| self.failure(&error))?;
         let root = quorate::Path::root();
         let client = driver.client();

@@ -153,10 +153,11 @@ impl Server {
         let line = MemoryNetwork::new().connect(id, inbox.clone());
         let incarnation = super::samples::incarnation();
         let restored = Restored::new(incarnation.store, incarnation.boot);
-        let host = match Host::new(config, Log::Memory, restored, line, inbox) {
-            Ok(host) => host,
-            Err(error) => panic!("an empty log: {error}"),
-        };
+        let host =
+            match Host::builder(config).transport(line, inbox).open(Log::Memory.with(restored)) {
+                Ok(host) => host,
+                Err(error) => panic!("an empty log: {error}"),
+            };
         // The closure would wake a listener's thread, but `tell` polls the gateway instead.
         let gateway = host.client().gateway(|| {});
         let mut options = ConnectionOptions::default();
@@ -225,7 +226,7 @@ impl Server {
             let turn = self.host.turn(Now { mono: self.now, wall_ms: 1_000 });
             self.tell(client_side);
             // The clock jumps to the next tick only when the node has no work left.
-            if !turn.more {
+            if !turn.has_more {
                 if turn.next_tick > until {
                     break;
                 }

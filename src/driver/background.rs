@@ -17,7 +17,7 @@ use crate::{
 /// A task that is slow and not urgent.
 #[derive(Debug)]
 #[must_use = "run the task, and pass its result to `Host::background_task_done`"]
-pub struct BackgroundTask(Work);
+pub(crate) struct BackgroundTask(Work);
 
 #[derive(Debug)]
 enum Work {
@@ -32,9 +32,9 @@ enum Work {
 }
 
 /// The result of a [`BackgroundTask`], to be passed to
-/// [`Host::background_task_done`](super::Host::background_task_done).
+/// `Host::background_task_done`.
 #[derive(Debug)]
-pub struct BackgroundTaskDone(pub(super) ChoreDone);
+pub(crate) struct BackgroundTaskDone(pub(super) ChoreDone);
 
 impl BackgroundTask {
     pub(super) fn drop(garbage: Garbage) -> Self {
@@ -46,7 +46,7 @@ impl BackgroundTask {
     }
 
     /// Runs the task. A result must be passed back to the host.
-    pub fn run(self) -> Option<BackgroundTaskDone> {
+    pub(crate) fn run(self) -> Option<BackgroundTaskDone> {
         match self.0 {
             Work::Drop(garbage) => {
                 drop(garbage);

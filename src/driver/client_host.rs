@@ -5,7 +5,6 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use slog::Logger;
 
 use crate::{
@@ -164,11 +163,6 @@ impl ClientHost {
         Self { settings, context, turn_clock: None, link_loop, channels }
     }
 
-    /// Queues a message from `member` for the next turn. It is safe to pass any bytes.
-    pub fn step(&self, member: NodeId, message: Bytes) {
-        self.context.inbox.deliver(member, message);
-    }
-
     /// Runs one iteration of the loop, like [`Host::turn`](super::Host::turn). It never blocks, and
     /// [`Turn::ended`] is always `None`.
     pub fn turn(&mut self, now: Now) -> Turn {
@@ -208,14 +202,11 @@ impl ClientHost {
         Turn {
             messages: messages.into_iter().map(|(to, bytes)| Message::new(to, bytes)).collect(),
             timeout: next.saturating_sub(now).min(HOST_SLEEP_MAX),
-            more,
+            has_more: more,
             // The caller compares this time with its own clock, which is behind by `lag`.
             next_tick: next.saturating_sub(lag),
-            // These are the background tasks of a member's log and tree, which a client does not
-            // have.
-            housework: Vec::new(),
             // The link does not track whether it has woken a handle, so any turn may have.
-            told: true,
+            woke_handles: true,
             ended: None,
         }
     }

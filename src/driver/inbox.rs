@@ -104,7 +104,9 @@ impl Inbox {
     /// Delivers a frame from member `from`.
     ///
     /// Returns `false` and drops the frame if the host is gone or the inbox is full. This is safe,
-    /// because Raft retransmits.
+    /// because Raft retransmits. The host rejects an invalid frame, and counts it in its
+    /// [status](crate::status::Status::refused_frames). Never pass the messages of a worker, because
+    /// the host would trust the worker like a member.
     pub fn deliver(&self, from: NodeId, bytes: Bytes) -> bool {
         self.deliver_all(from, [bytes]) == 1
     }
@@ -152,17 +154,7 @@ impl Inbox {
         bytes: Bytes,
         reply: impl Fn(Bytes) + Send + Sync + 'static,
     ) -> bool {
-        let route = Route::Callback { address: address.to_string().into(), reply: Arc::new(reply) };
-        self.deliver_packet(route, identities, bytes)
-    }
-
-    /// Like [`deliver_from_worker`](Self::deliver_from_worker), for a worker to which you have
-    /// given an id. See [`Host::step_client`](crate::driver::Host::step_client).
-    pub fn deliver_from_client(&self, from: NodeId, identities: Identities, bytes: Bytes) -> bool {
-        self.deliver_packet(Route::Transport(from), identities, bytes)
-    }
-
-    fn deliver_packet(&self, from: Route, identities: Identities, bytes: Bytes) -> bool {
+        let from = Route { address: address.to_string().into(), reply: Arc::new(reply) };
         let Some(mut queue) = self.lock_if_open() else { return false };
         let waiting = queue.arrivals.packets.len();
         if !queue.has_room(waiting, queue.packet_bytes.saturating_add(bytes.len())) {
@@ -377,7 +369,7 @@ mod tests {
         let inbox = Inbox::bounded(8, 10, 1);
         let peer = NodeId::new(2).expect("not 0");
         let deliver = |bytes: usize| {
-            inbox.deliver_from_client(peer, Identities::none(), vec![1; bytes].into())
+            inbox.deliver_from_worker(peer, Identities::none(), vec![1; bytes].into(), drop)
         };
         // A frame uses up the 10 bytes for frames, and packets still have their own 10.
         assert!(inbox.deliver(peer, vec![1; 10].into()));

@@ -29,7 +29,7 @@ pub struct Storage(Source);
 
 enum Source {
     Directory(PathBuf),
-    Opened(Box<(Wal, Restored)>),
+    Opened(Box<(Log, Restored)>),
     Store(Box<dyn Store>),
 }
 
@@ -51,7 +51,7 @@ impl Storage {
                 let (wal, restored) = Wal::open_with(&dir, cluster, id, options)?;
                 (Log::Wal(Box::new(wal)), restored)
             }
-            Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
+            Source::Opened(opened) => *opened,
             Source::Store(store) => {
                 let (log, restored) =
                     StoreLog::open_seeded(store, cluster, id, entropy, is_closed)?;
@@ -80,8 +80,8 @@ impl From<&Path> for Storage {
 }
 
 impl From<(Wal, Restored)> for Storage {
-    fn from(opened: (Wal, Restored)) -> Self {
-        Self(Source::Opened(Box::new(opened)))
+    fn from((wal, restored): (Wal, Restored)) -> Self {
+        Log::Wal(Box::new(wal)).with(restored)
     }
 }
 
@@ -127,6 +127,11 @@ impl Log {
     ) -> Result<(Self, Restored), WalError> {
         let (wal, restored) = Wal::open_on(fs, dir, cluster, node, Default::default())?;
         Ok((Self::Wal(Box::new(wal)), restored))
+    }
+
+    /// Returns the storage that consists of this log and the state that was restored from it.
+    pub fn with(self, restored: Restored) -> Storage {
+        Storage(Source::Opened(Box::new((self, restored))))
     }
 
     /// Warns if every user can read a file of the store. Earlier releases created such files.

@@ -34,7 +34,7 @@ mod thread;
 mod transport;
 
 pub use any_host::AnyHost;
-pub use background::{BackgroundTask, BackgroundTaskDone};
+pub(crate) use background::{BackgroundTask, BackgroundTaskDone};
 pub use client_host::ClientHost;
 pub use clock::SystemClock;
 pub(crate) use context::HostContext;

@@ -64,7 +64,8 @@ impl RescuedState {
         // A temporary host without peers or a disk applies the entries.
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
+        let mut host =
+            Host::builder(config).transport(network, inbox).open(Log::Memory.with(restored))?;
         while host.node().status().applied < last {
             // Applying entries needs no time to pass, so the clock stands still.
             match host.turn(Now { mono: Duration::ZERO, wall_ms: 0 }).ended {

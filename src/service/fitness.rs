@@ -554,7 +554,7 @@ mod tests {
         // The test needs a value for `Status::lag`, and takes it from a member that has just
         // started.
         let config = Config::joining(ClusterId::named("new"), NodeId::new(1).unwrap());
-        let host = Host::manual(config.build().unwrap(), MemoryStore::new()).unwrap();
+        let host = Host::builder(config.build().unwrap()).open(MemoryStore::new()).unwrap();
         let mut lag = host.node().status().lag.unwrap();
         lag.entries = 1;
 

@@ -18,7 +18,6 @@ use crate::sim::{clients::Streams, names::Names};
 use crate::{
     config::{Config, ConfigBuilder},
     id::{NodeId, Zxid},
-    op::Identities,
     sim::{
         Application, Builder, Deed, FaultEvent, FaultId, FaultKind, Plan, Rng, Strengths,
         Violation,
@@ -360,7 +359,7 @@ impl Cluster {
             (Payload::Closed { sender }, _) => process.inbox.disconnected(sender),
             (Payload::FromWorker(bytes), _) => {
                 let worker = worker.expect("only a machine sends");
-                process.inbox.deliver_from_client(worker, Identities::none(), bytes);
+                process.deliver_from_worker(worker, bytes);
             }
             (Payload::ToWorker(bytes), Some(Outside::Worker(own))) => own.deliver(now, from, bytes),
             _ => {}

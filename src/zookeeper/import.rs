@@ -278,7 +278,7 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
     };
     let inbox = Inbox::new();
     let network = MemoryNetwork::new().connect(id, inbox.clone());
-    let driver = Driver::spawn(Host::with_storage(config, opened, network, inbox)?)?;
+    let driver = Driver::spawn(Host::builder(config).transport(network, inbox).open(opened)?)?;
     // A linearizable read completes only once the member leads, and so has restored the backup.
     let read = driver.client().exists(&Path::root(), Consistency::Linearizable).wait();
     let image = read.and_then(|_| driver.client().image().wait());

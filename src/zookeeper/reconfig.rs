@@ -645,7 +645,10 @@ mod tests {
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id(1), inbox.clone());
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
-        let host = Host::new(config, Log::Memory, restored, network, inbox).unwrap();
+        let host = Host::builder(config)
+            .transport(network, inbox)
+            .open(Log::Memory.with(restored))
+            .unwrap();
         let members = voters.iter().map(|voter| (*voter, MemberEntry::new(true, None))).collect();
         Status { members, id_modulus: Some(numbered::MODULUS), ..host.node().status() }
     }

@@ -65,7 +65,7 @@ impl Cluster {
             .found_at_once(true)
             .build()
             .expect("a sound set-up");
-        let host = Host::open(config, &folder.join(at.to_string()), line, inbox);
+        let host = Host::builder(config).transport(line, inbox).open(folder.join(at.to_string()));
         let driver = Driver::spawn(host.expect("it opens")).expect("there are threads");
         let mut options = ListenerOptions::default();
         options.connection.timeout_min = TIMEOUT_MIN;

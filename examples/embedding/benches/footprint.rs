@@ -199,8 +199,8 @@ fn idle(days: u64) -> Outcome {
         let micros = Arc::new(AtomicU64::new(0));
         let shared = Arc::clone(&micros);
         let clock = Clock::new(move || Duration::from_micros(shared.load(Relaxed)));
-        let host = Host::builder(config.found_at_once(true).build()?).open(storage)?;
-        let mut host = host.simulated(clock, || [1; 16]);
+        let builder = Host::builder(config.found_at_once(true).build()?);
+        let mut host = builder.simulated(clock, || [1; 16]).open(storage)?;
         let service = Service::new(host.client());
         let _ready = service.ready();
         let mut cells = Vec::new();

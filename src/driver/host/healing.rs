@@ -210,7 +210,7 @@ impl Host {
 
         // The handles stay valid, but their requests to the old node fail.
         self.dispatcher.end(&NodeGone::Replaced);
-        self.server.end(&NodeGone::Replaced, &mut *self.transport);
+        self.server.end(&NodeGone::Replaced);
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), self.random.entropy());
         // Handles must no longer read the old node's tree.
         self.shared.published.publish(None);
@@ -251,7 +251,7 @@ mod tests {
         let builder = builder.simulated(Clock::new(|| Duration::ZERO), || [7; 16]);
         let mut host = builder.open(MemoryStore::new()).unwrap();
         // The only founder bootstraps within these turns.
-        while host.turn(host.now()).more {}
+        while host.turn(host.now()).has_more {}
         assert!(host.node.has_state() && !host.node.is_writing());
 
         // This stands for a request that the supervisor has made while the node was still empty.

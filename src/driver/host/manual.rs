@@ -10,14 +10,13 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{Host, Turn};
 use crate::{
     client::Completion,
+    driver::disk::Executor,
     driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now},
-    id::NodeId,
     node::{Ended, Message},
     task::HostSignal,
     time::Now,
@@ -70,17 +69,26 @@ impl Host {
         }
     }
 
-    /// Queues a message from member `from` for the next turn.
+    /// Moves all disk access to two threads, so that [`turn`](Self::turn) never blocks.
     ///
-    /// The message is dropped if the [`inbox`](Self::inbox) is full, and is rejected and counted in
-    /// the [status](crate::status::Status::refused_frames) if it is invalid. Both are safe. Never
-    /// pass the messages of a worker, because the node would trust the worker like a member.
-    pub fn step(&self, from: NodeId, message: Bytes) {
-        self.inbox.deliver(from, message);
+    /// Concurrent writes then also share an fsync. Dropping the host waits up to 5 s for the
+    /// threads to close the storage, whereas [`close`](Self::close) returns without waiting. To use
+    /// threads of the application instead, see
+    /// [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This method has no effect on a
+    /// host that has that option, or on one with a transport, whose `Driver` starts a disk thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be started.
+    pub fn with_disk_threads(mut self) -> std::io::Result<Self> {
+        if self.is_manual() && !self.disk.runs_jobs_elsewhere() {
+            self.disk.spawn_on(Executor::threads(self.id)?, &self.shared.signal);
+        }
+        Ok(self)
     }
 
-    /// Returns a handle through which other tasks and threads can deliver messages. A delivery
-    /// wakes the loop.
+    /// Returns a handle through which this loop, or other tasks and threads, deliver messages. A
+    /// delivery wakes the loop.
     pub fn inbox(&self) -> Inbox {
         self.inbox.clone()
     }
@@ -116,20 +124,15 @@ impl Host {
 
         let mut turn = self.run_turn(now);
 
-        // `housework` has the background tasks, and there is no driver to run them.
-        for task in mem::take(&mut turn.housework) {
-            if let Some(done) = self.disk.run_task(task) {
-                self.background_task_done(done);
-            }
-        }
+        self.run_background_tasks();
         if self.has_ended {
             // The last write may record the reason for which the node has stopped.
             self.disk.resume(now.mono);
         }
 
         // The write that this turn has issued needs the next turn at once.
-        turn.more |= self.disk.has_deferred();
-        turn.timeout = if turn.more {
+        turn.has_more |= self.disk.has_deferred();
+        turn.timeout = if turn.has_more {
             // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
             self.shared.signal.request_turn();
             Duration::ZERO

@@ -16,7 +16,6 @@ mod open;
 mod steps;
 mod stopping;
 mod ticks;
-mod variants;
 
 use std::{
     fmt, io,
@@ -106,7 +105,7 @@ pub struct Host {
     has_successor: bool,
     /// The transport's sockets, until a driver serves them.
     sockets: Option<Sockets>,
-    /// The tasks that this turn returns in [`Turn::housework`].
+    /// The tasks that the turns have produced, until they are run or taken.
     background_tasks: Vec<BackgroundTask>,
     /// The time until which the host keeps publishing views after the last read of one. `None`
     /// while no view is published.
@@ -127,8 +126,8 @@ pub struct Host {
     /// Whether the host has failed its pending requests for good. Further turns do nothing.
     has_ended: bool,
     /// Whether the first turn drains the node, so that the node can be ticked before it takes
-    /// input. Until its first tick, it would date requests at time zero. A host with a `turn_clock`
-    /// always does this. The builder sets the flag, which covers its simulated hosts too.
+    /// input. Until its first tick, it would date requests at time zero, which may be far from a
+    /// clock that the application supplies.
     drains_before_first_tick: bool,
     random: RandomSource,
     /// `None` unless the host is [self-healing](HostBuilder::self_healing).
@@ -148,8 +147,7 @@ pub struct Host {
     manual: Option<Manual>,
 }
 
-/// The result of [`Host::turn`]. The loop of a host from [`Host::builder`] needs only the first
-/// three fields.
+/// The result of [`Host::turn`].
 #[derive(Debug)]
 #[non_exhaustive]
 #[doc(alias = "Ready")]
@@ -160,16 +158,14 @@ pub struct Turn {
     pub timeout: Duration,
     /// The cause, if the node has ended. Further turns then do nothing.
     pub ended: Option<Ended>,
-    /// Whether work remains, so that `timeout` is zero.
-    pub more: bool,
     /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`]. It is
     /// for a loop in virtual time.
     pub next_tick: Duration,
-    /// Tasks to run on another thread, or on this one if the delay is acceptable. Only a host that
-    /// has a [`Transport`] and is turned by hand returns any.
-    pub housework: Vec<BackgroundTask>,
-    /// Whether any handle may have been notified, for a loop that polls its completions.
-    pub told: bool,
+    /// Whether work remains, so that `timeout` is zero.
+    pub(crate) has_more: bool,
+    /// Whether any handle may have been notified.
+    #[cfg_attr(not(feature = "sim"), allow(dead_code, reason = "only the simulator polls"))]
+    pub(crate) woke_handles: bool,
 }
 
 /// # Turning and inspecting
@@ -190,6 +186,13 @@ impl Host {
     /// [`Mistake::FastClock`]. For virtual time, use [`HostBuilder::simulated`].
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
+        let turn = self.turn_without_tasks(now);
+        self.run_background_tasks();
+        turn
+    }
+
+    /// Runs a turn, and leaves the background tasks of a host with a transport to the caller.
+    pub(crate) fn turn_without_tasks(&mut self, now: Now) -> Turn {
         if !self.has_ended {
             // This lets a handle detect that it would block the thread that must complete its call.
             self.shared.signal.loop_thread().note_turn();
@@ -230,7 +233,7 @@ impl Host {
         self.woke_handles |= served.ran_timers_or_tasks;
         let mut has_more = served.has_more;
 
-        let has_client_work = self.server.transmit(&mut *self.transport, now.mono);
+        let has_client_work = self.server.transmit(now.mono);
         // A paused host reads no requests, so further turns would only spin.
         has_more |= has_client_work && !self.is_paused();
 
@@ -243,8 +246,23 @@ impl Host {
         self.finish_turn(has_more, now.mono)
     }
 
+    /// Takes the tasks that the caller must run, and report to
+    /// [`background_task_done`](Self::background_task_done).
+    pub(crate) fn take_background_tasks(&mut self) -> Vec<BackgroundTask> {
+        std::mem::take(&mut self.background_tasks)
+    }
+
+    /// Runs the background tasks here, or as disk jobs.
+    fn run_background_tasks(&mut self) {
+        for task in self.take_background_tasks() {
+            if let Some(done) = self.disk.run_task(task) {
+                self.background_task_done(done);
+            }
+        }
+    }
+
     /// Accepts the result of [`BackgroundTask::run`]. A failed task ends the node in the next turn.
-    pub fn background_task_done(&mut self, done: BackgroundTaskDone) {
+    pub(crate) fn background_task_done(&mut self, done: BackgroundTaskDone) {
         self.outstanding_log_tasks = self.outstanding_log_tasks.saturating_sub(1);
         self.disk.submit(Job::ChoreDone(done.0));
     }
@@ -507,7 +525,7 @@ impl Host {
             call.fail(Failure::Gone(&gone));
         }
         self.dispatcher.end(&gone);
-        self.server.end(&gone, &mut *self.transport);
+        self.server.end(&gone);
         if is_last {
             self.shared.end(why);
         }
@@ -526,10 +544,9 @@ impl Host {
         Turn {
             messages: Vec::new(),
             timeout: if more { Duration::ZERO } else { next_tick.saturating_sub(now) },
-            more,
+            has_more: more,
             next_tick,
-            housework: std::mem::take(&mut self.background_tasks),
-            told: std::mem::take(&mut self.woke_handles) || self.has_ended,
+            woke_handles: std::mem::take(&mut self.woke_handles) || self.has_ended,
             ended: self.final_end().cloned(),
         }
     }

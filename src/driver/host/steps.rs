@@ -37,11 +37,8 @@ impl HandleLoop for Host {
 
         // Until its first tick, a node dates requests at zero, which may be far from the clock. The
         // first turn must therefore tick before it takes input, and a node accepts a tick only
-        // after a drain. This applies if the application supplies the time (`turn_clock`), and to
-        // every host from the builder (`drains_before_first_tick`), even with a simulated clock.
-        // `next_tick` is zero until the first tick.
-        let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
-            && self.next_tick.is_zero();
+        // after a drain. `next_tick` is zero until the first tick.
+        let awaits_first_tick = self.drains_before_first_tick && self.next_tick.is_zero();
         if self.handle_disk_results() || awaits_first_tick {
             self.drain();
         }

@@ -116,7 +116,7 @@ fn a_member_that_has_withdrawn_acknowledges_no_write_that_completes_later() {
     // Turns one host, and passes its messages to the other.
     let turn = |from: &mut Host, to: &Host| {
         for message in from.turn(from.now()).messages {
-            to.step(from.id(), message.bytes);
+            to.inbox().deliver(from.id(), message.bytes);
         }
     };
     while hosts.iter().any(|host| host.node().status().check_ready().is_err()) {

@@ -228,9 +228,8 @@ impl RunLoop {
         for finished in self.tasks.take_done() {
             host.background_task_done(finished);
         }
-        let turn = host.turn(self.clock.now());
-        // `housework` has the background tasks that the turn has produced.
-        for task in turn.housework {
+        let turn = host.turn_without_tasks(self.clock.now());
+        for task in host.take_background_tasks() {
             if let Some(finished) = self.tasks.submit(task) {
                 host.background_task_done(finished);
             }
@@ -240,7 +239,7 @@ impl RunLoop {
             self.loop_status.lock().ended = turn.ended;
             return None;
         }
-        if turn.more {
+        if turn.has_more {
             return Some(Duration::ZERO);
         }
         Some(host.sleep_for(turn.next_tick, self.clock.now().mono))

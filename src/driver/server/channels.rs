@@ -18,12 +18,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::route::{ClientName, Route};
+use super::route::Route;
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     cost::{self, Spent, Unit},
-    driver::Transport,
     flow::TURN_WORK_MAX,
     mutant::Mutant,
     op::Identities,
@@ -55,7 +54,7 @@ pub(super) struct Channels {
     /// The connections, by token.
     connections: BTreeMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
-    tokens: BTreeMap<(ClientName, u64), u64>,
+    tokens: BTreeMap<(Arc<str>, u64), u64>,
     /// The connections that have new input or output, or sent data that is not acknowledged yet.
     active: BTreeSet<u64>,
     /// The token of the connection at which the last turn has run out of budget. The next turn
@@ -122,7 +121,7 @@ impl Channels {
                 connection.last_received = now;
                 let channel = connection.channel.get_or_insert_with(|| {
                     self.events.push((token, ConnectionEvent::Connected(identities)));
-                    self.events.push((token, ConnectionEvent::Address(from.to_string())));
+                    self.events.push((token, ConnectionEvent::Address(from.address.to_string())));
                     Channel::new(token, connection.bytes_max, silence)
                 });
                 channel.receive(ack, segment, now);
@@ -166,9 +165,9 @@ impl Channels {
 
     /// Sends the responses and retransmissions that are due, within the budget of a turn. Returns
     /// whether more are due, or requests that had to wait for them can now be read.
-    pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
+    pub(super) fn transmit(&mut self, now: Duration) -> bool {
         let has_more = self.queue_packets(now, TURN_WORK_MAX);
-        self.flush(transport);
+        self.flush();
         has_more
     }
 
@@ -240,13 +239,13 @@ impl Channels {
     }
 
     /// Sends the last responses once, and closes all connections, because the node has stopped.
-    pub(super) fn end(&mut self, transport: &mut dyn Transport) {
+    pub(super) fn end(&mut self) {
         // No retransmission is due at time zero, so only new packets are queued, without a budget.
         self.queue_packets(Duration::ZERO, Duration::MAX);
         while let Some((&token, _)) = self.connections.first_key_value() {
             self.close(token);
         }
-        self.flush(transport);
+        self.flush();
         self.events.clear();
         self.queue = new_queue();
         self.deadline = Duration::MAX;
@@ -260,7 +259,7 @@ impl Channels {
     /// Answers a request to open a channel, unless the member has too many.
     fn accept(&mut self, client: Route, nonce: u64, bytes_max: usize, now: Duration) {
         let bytes_max = bytes_max.min(self.bytes_max);
-        let name = client.name();
+        let name = Arc::clone(&client.address);
         // The client repeats its request until it gets an answer, which must name the same token.
         if let Some(&token) = self.tokens.get(&(name.clone(), nonce)) {
             return self.send(client, &Packet::Accept { nonce, bytes_max, token });
@@ -299,7 +298,7 @@ impl Channels {
     /// Forgets a connection, and returns its client.
     fn remove(&mut self, token: u64) -> Option<Route> {
         let connection = self.connections.remove(&token)?;
-        self.tokens.remove(&(connection.client.name(), connection.nonce));
+        self.tokens.remove(&(Arc::clone(&connection.client.address), connection.nonce));
         self.active.remove(&token);
         // The node has never heard of a connection whose token has not come back.
         if connection.channel.is_some() {
@@ -312,12 +311,9 @@ impl Channels {
         self.outgoing.push((client, packet.encode()));
     }
 
-    fn flush(&mut self, transport: &mut dyn Transport) {
-        if !self.outgoing.is_empty() {
-            for (client, bytes) in self.outgoing.drain(..) {
-                client.send(bytes, transport);
-            }
-            transport.flush();
+    fn flush(&mut self) {
+        for (client, bytes) in self.outgoing.drain(..) {
+            (client.reply)(bytes);
         }
     }
 
@@ -331,7 +327,9 @@ impl Channels {
         }
         for Connection { client, channel, .. } in self.connections.values().take(SCAN_MAX) {
             let Some(channel) = channel else { continue };
-            channel.check_invariants().map_err(|why| format!("the channel to {client}: {why}"))?;
+            channel
+                .check_invariants()
+                .map_err(|why| format!("the channel to {client:?}: {why}"))?;
         }
         Ok(())
     }
@@ -339,7 +337,7 @@ impl Channels {
 
 impl Connection {
     fn belongs_to(&self, client: &Route) -> bool {
-        self.client.name() == client.name()
+        self.client.address == client.address
     }
 
     /// Decodes requests while the backlog has room. Returns `false` if the connection must close.
@@ -388,9 +386,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 mod tests {
     use super::*;
     use crate::{
-        id::NodeId,
         invariant::assert_detected,
-        node::Message,
         remote::{ServerMessage, ServerPayload},
     };
 
@@ -399,18 +395,22 @@ mod tests {
 
     const NOW: Duration = Duration::ZERO;
 
-    /// A transport that keeps the packets.
-    #[derive(Default)]
-    struct Sent(Vec<Packet>);
-
-    impl Transport for Sent {
-        fn send(&mut self, message: Message) {
-            self.0.extend(Packet::decode(&message.bytes));
-        }
+    fn route(client: u64) -> Route {
+        Route { address: client.to_string().into(), reply: Arc::new(drop) }
     }
 
-    fn route(client: u64) -> Route {
-        Route::Transport(NodeId::new(client).expect("not 0"))
+    /// Returns the packets that `step` sends on the connection with the token 0.
+    fn sent(channels: &mut Channels, step: impl FnOnce(&mut Channels)) -> Vec<Packet> {
+        let (sender, packets) = std::sync::mpsc::channel();
+        let reply = Arc::new(move |bytes| sender.send(bytes).expect("the test waits"));
+        if let Some(connection) = channels.connections.get_mut(&0) {
+            connection.client.reply = reply.clone();
+        }
+        for (client, _) in &mut channels.outgoing {
+            client.reply = reply.clone();
+        }
+        step(channels);
+        packets.try_iter().filter_map(|bytes| Packet::decode(&bytes)).collect()
     }
 
     fn receive(channels: &mut Channels, client: u64, bytes: Bytes) {
@@ -451,9 +451,8 @@ mod tests {
     fn an_invalid_message_closes_its_connection() {
         let mut channels = after_frame(Bytes::from_static(&[0xff; 9]));
         assert!(is_disconnected(&mut channels));
-        let mut sent = Sent::default();
-        channels.transmit(&mut sent, NOW);
-        assert_eq!(sent.0, [Packet::Close { token: 0 }]);
+        let sent = sent(&mut channels, |channels| _ = channels.transmit(NOW));
+        assert_eq!(sent, [Packet::Close { token: 0 }]);
     }
 
     #[test]
@@ -465,12 +464,12 @@ mod tests {
         for (connection, packet) in [("first", open), ("second", data)] {
             let sender = sender.clone();
             let reply = Arc::new(move |_| sender.send(connection).expect("the test waits"));
-            let from = Route::Callback { address: "worker".into(), reply };
+            let from = Route { address: "worker".into(), reply };
             let identities = Identities::none();
             channels.receive(ClientPacket { from, identities, bytes: packet.encode() }, NOW);
         }
         // This sends the queued `Accept` by the first route, and a `Close` by the latest.
-        channels.end(&mut Sent::default());
+        channels.end();
         assert_eq!(Vec::from_iter(replies.try_iter()), ["first", "second"]);
     }
 
@@ -492,10 +491,8 @@ mod tests {
         assert!(channels.queue_packets(NOW, Duration::ZERO));
         assert!(channels.outgoing.is_empty());
 
-        let mut sent = Sent::default();
-        channels.end(&mut sent);
         assert!(matches!(
-            sent.0[..],
+            sent(&mut channels, Channels::end)[..],
             [Packet::Data { segment: Some(_), .. }, Packet::Close { .. }]
         ));
         assert_eq!(channels.deadline(), Duration::MAX);
@@ -514,8 +511,7 @@ mod tests {
     fn broken_invariants_are_detected() {
         let valid = || {
             let mut channels = Channels::new(1_200, 0);
-            let client = Route::Transport(crate::id::NodeId::new(9).expect("not 0"));
-            channels.accept(client, 1, 1_200, Duration::ZERO);
+            channels.accept(route(9), 1, 1_200, Duration::ZERO);
             channels
         };
         // Each case has a part of the expected error, and a change that breaks an invariant.

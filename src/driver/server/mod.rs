@@ -24,7 +24,6 @@ use crate::{
         ids::{ClientProtocol, ConnectionId},
         routes::{Routed, Routes},
     },
-    driver::Transport,
     node::Node,
     request::Output,
 };
@@ -69,8 +68,8 @@ impl Server {
 
     /// Sends the messages to the clients that use the host's transport. Returns whether another
     /// turn has work for them.
-    pub(super) fn transmit(&mut self, transport: &mut dyn Transport, now: Duration) -> bool {
-        self.channels.transmit(transport, now)
+    pub(super) fn transmit(&mut self, now: Duration) -> bool {
+        self.channels.transmit(now)
     }
 
     /// Returns the time of the next retransmission to a client on the host's transport.
@@ -163,10 +162,10 @@ impl Server {
     }
 
     /// Disconnects all clients, because the node has stopped.
-    pub(super) fn end(&mut self, gone: &NodeGone, transport: &mut dyn Transport) {
+    pub(super) fn end(&mut self, gone: &NodeGone) {
         mem::take(&mut self.gateways).end(gone);
         mem::take(&mut self.remote).end();
-        self.channels.end(transport);
+        self.channels.end();
     }
 
     fn is_connected(&self, id: ConnectionId) -> bool {

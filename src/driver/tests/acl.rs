@@ -232,14 +232,17 @@ fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
         .session_rate(10, 2);
     let inbox = Inbox::new();
     let line = board.connect(id(1), inbox.clone());
-    let alone = Host::new(config.build().expect("in range"), Log::Memory, restored, line, inbox);
+    let alone = Host::builder(config.build().expect("in range"));
     let clock = Arc::clone(&now);
-    let alone = alone.expect("it opens");
     let mut drawn = 0u8;
-    let alone = alone.simulated(Clock::new(move || *clock.lock().unwrap()), move || {
-        drawn += 1;
-        [drawn; 16]
-    });
+    let alone = alone
+        .simulated(Clock::new(move || *clock.lock().unwrap()), move || {
+            drawn += 1;
+            [drawn; 16]
+        })
+        .transport(line, inbox)
+        .open(Log::Memory.with(restored))
+        .expect("it opens");
     testbed.hosts = vec![Some(alone)];
     let session = testbed.session(1);
     let make = |n: u32| session.create(&path(&format!("/n{n}")), "", CreateMode::Persistent);

@@ -129,7 +129,8 @@ pub(crate) fn fill_up(testbed: &mut Testbed, disks: &[MemoryFs; 3], leader: u64)
         let write = make(&client, &format!("/fill{n}"), 4000);
         let running = testbed.hosts[host].as_mut().expect("it runs");
         // Only the creation of the next spare segment hits the full disk.
-        let done: Vec<_> = running.turn(Now { mono, wall_ms: 7 }).housework;
+        running.turn_without_tasks(Now { mono, wall_ms: 7 });
+        let done = running.take_background_tasks();
         disks[host].arm(&[Fault::NoSpace(1)]);
         for done in done.into_iter().filter_map(BackgroundTask::run) {
             running.background_task_done(done);
@@ -157,7 +158,8 @@ fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
     let delete = client.delete(&path("/old"), None);
     let closed = session.close();
     let running = testbed.hosts[leader as usize - 1].as_mut().expect("it runs");
-    let tasks = running.turn(Now { mono, wall_ms: 7 }).housework;
+    running.turn_without_tasks(Now { mono, wall_ms: 7 });
+    let tasks = running.take_background_tasks();
     let disk = status.wait().expect("it runs").disk;
     assert!(disk.is_full && disk.log_bytes >= 4096 && disk.snapshot_bytes > 0, "{disk:?}");
     for answer in [
@@ -216,7 +218,8 @@ fn a_driver_reports_why_its_node_stopped() {
     let line = MemoryNetwork::new().connect(id(1), inbox.clone());
     let (log, restored) = open(&fs, 1, 1);
     let config = config.build().expect("in range");
-    let host = Host::new(config, log, restored, line, inbox).expect("it opens");
+    let host =
+        Host::builder(config).transport(line, inbox).open(log.with(restored)).expect("it opens");
     let driver = Driver::spawn(host).expect("a thread");
     let client = driver.client().clone();
     make(&client, "/a", 1).wait().expect("alone");
@@ -364,8 +367,10 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let line = board.connect(id(1), inbox.clone());
     let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true);
     let (log, restored) = open(&fs, 1, 1);
-    let mut host =
-        Host::new(config.build().expect("valid"), log, restored, line, inbox).expect("it opens");
+    let mut host = Host::builder(config.build().expect("valid"))
+        .transport(line, inbox)
+        .open(log.with(restored))
+        .expect("it opens");
     // The writes of the log wait in this queue until a thread works on it. The node is blocked once
     // it has to write its first term.
     let queue = host.offload_disk().expect("it has one");
@@ -383,7 +388,7 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let mut write = make(&client, "/a", 1);
     for _ in 0..100 {
         let (mono, turned) = turn_after(&mut host, 60);
-        assert!(!turned.more && turned.next_tick > mono, "{turned:?} at {mono:?}");
+        assert!(!turned.has_more && turned.next_tick > mono, "{turned:?} at {mono:?}");
     }
     assert!(host.node().is_blocked() && !write.is_done());
     std::thread::scope(|scope| {

@@ -80,7 +80,9 @@ fn an_inbox_belongs_to_one_host() {
         let boot = Boot { counter: 1, nonce: n };
         let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
         let line = board.connect(id(n), inbox.clone());
-        Host::new(config.expect("in range"), Log::Memory, restored, line, inbox.clone())
+        Host::builder(config.expect("in range"))
+            .transport(line, inbox.clone())
+            .open(Log::Memory.with(restored))
     };
     let first = open(1);
     assert!(matches!(open(2), Err(HostError::InboxTaken)));

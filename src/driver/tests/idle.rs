@@ -51,7 +51,7 @@ impl IdleHosts {
         // As in a driver, this clears the request for a turn.
         host.client().signal().poll_stopped();
         let turn = host.turn(Now { mono, wall_ms: 7 });
-        self.wake_at[at] = if turn.more { mono } else { host.sleep_until(turn.next_tick) };
+        self.wake_at[at] = if turn.has_more { mono } else { host.sleep_until(turn.next_tick) };
         true
     }
 

@@ -47,9 +47,12 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
         .tick_interval(STEP)
         .renewal_interval(10 * STEP);
     let clock = Arc::clone(&now);
-    let host = Host::manual(config.build().expect("valid"), MemoryStore::new()).expect("it opens");
+    let builder = Host::builder(config.build().expect("valid"));
     // The bytes stand in for randomness. They and the wall time below are arbitrary.
-    let mut host = host.simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16]);
+    let mut host = builder
+        .simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16])
+        .open(MemoryStore::new())
+        .expect("it opens");
     // The disk makes progress only when this writer works.
     let mut writer = host.simulated_writer().expect("it has a store");
     let client = host.client();

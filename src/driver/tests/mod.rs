@@ -163,11 +163,7 @@ impl Testbed {
         // Eight rounds let messages go back and forth several times within the tick.
         for _ in 0..8 {
             for host in self.hosts.iter_mut().flatten() {
-                for task in host.turn(Now { mono, wall_ms: 7 }).housework {
-                    if let Some(done) = task.run() {
-                        host.background_task_done(done);
-                    }
-                }
+                host.turn(Now { mono, wall_ms: 7 });
             }
         }
     }
@@ -254,15 +250,16 @@ fn host_in(
     let now = Arc::clone(now);
     // The random bytes are predictable, but differ between hosts and between draws.
     let mut draws = n;
-    Host::new(config, log, restored, line, inbox).expect("what it wrote opens").simulated(
-        Clock::new(move || *now.lock().unwrap()),
-        move || {
+    Host::builder(config)
+        .transport(line, inbox)
+        .simulated(Clock::new(move || *now.lock().unwrap()), move || {
             draws += 1000;
             let mut bytes = [n as u8; 16];
             bytes[..8].copy_from_slice(&draws.to_le_bytes());
             bytes
-        },
-    )
+        })
+        .open(log.with(restored))
+        .expect("what it wrote opens")
 }
 
 fn held(state: State) -> bool {
@@ -618,7 +615,8 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
             let line = board.connect(id(n), inbox.clone());
             let boot = Boot { counter: 1, nonce: n };
             let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
-            let host = Host::new(config, Log::Memory, restored, line, inbox);
+            let host =
+                Host::builder(config).transport(line, inbox).open(Log::Memory.with(restored));
             Driver::spawn(host.expect("a new store opens")).expect("a thread")
         })
         .collect();

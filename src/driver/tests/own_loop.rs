@@ -20,7 +20,7 @@ fn a_turn_that_leaves_a_write_asks_for_the_next_one_after_a_yield() {
     let host = sole.host(1);
     let _write = host.client().set(&Path::root(), "new", None);
     let turn = host.turn(host.now());
-    assert_eq!((turn.more, turn.timeout), (true, Duration::ZERO));
+    assert_eq!((turn.has_more, turn.timeout), (true, Duration::ZERO));
     let mut woken = pin!(host.woken());
     let mut context = Context::from_waker(Waker::noop());
     // The first poll yields, so that a busy host does not starve the other tasks of its runtime.
@@ -34,30 +34,28 @@ fn frames_beyond_the_bound_of_a_turn_are_taken_by_the_next_one() {
     let host = sole.host(1);
     // A turn takes at most 4,096 frames.
     assert_eq!(host.inbox().deliver_all(id(2), vec!["invalid".into(); 5_000]), 5_000);
-    assert!(host.turn(host.now()).more);
+    assert!(host.turn(host.now()).has_more);
     host.turn(host.now());
     assert_eq!(host.node().status().refused_frames, 5_000);
 }
 
 #[test]
-fn a_worker_with_an_id_is_answered_in_the_messages_of_a_turn() {
+fn a_worker_is_answered_within_a_turn() {
     let mut sole = Testbed::sole_voter(|config| config);
     let time = Arc::clone(&sole.now);
     let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     // The worker shares the virtual clock, and its random bytes are constant.
     let mut worker = worker.simulated(Clock::new(move || *time.lock().unwrap()), || [7; 16]);
     let mut write = worker.client().set(&Path::root(), "new", None);
-    // Time stands still, so no step may depend on a retransmission. The application's transport
-    // names the worker by the id 9.
+    // Time stands still, so no step may depend on a retransmission.
     let host = sole.host(1);
     for _ in 0..20 {
         for message in worker.turn(worker.now()).messages {
-            host.step_client(id(9), Identities::none(), message.bytes);
+            let inbox = worker.inbox();
+            let reply = move |bytes| _ = inbox.deliver(id(1), bytes);
+            host.inbox().deliver_from_worker("worker", Identities::none(), message.bytes, reply);
         }
-        for message in host.turn(host.now()).messages {
-            assert_eq!(message.to, id(9));
-            worker.step(id(1), message.bytes);
-        }
+        assert!(host.turn(host.now()).messages.is_empty());
     }
     write.try_take().expect("it is answered").expect("written");
 
@@ -185,7 +183,7 @@ fn the_end_of_a_host_is_reported_as_soon_as_its_last_write_has_run() {
     }
     let turn = host.turn(host.now());
     // `told` means that the handles may have been notified, so that a loop polls its completions.
-    assert!(turn.ended.is_some() && turn.told, "{turn:?}");
+    assert!(turn.ended.is_some() && turn.woke_handles, "{turn:?}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Laptop {
             .renewal_interval(10 * TICK)
             .limits(Limits { session_ttl_min: TTL, ..Limits::default() })
             .logger(log.logger());
-        let host = Host::manual(config.build().expect("valid"), MemoryStore::new());
+        let host = Host::builder(config.build().expect("valid")).open(MemoryStore::new());
         // The caller's clock may have any origin.
         Self { host: host.expect("it opens"), mono: Duration::from_secs(1_000), log }
     }

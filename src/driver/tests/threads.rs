@@ -185,7 +185,10 @@ fn on_faulty_disks_with(limits: &Limits) -> (Vec<Driver>, [FaultyFs; 3]) {
         let (wal, restored) = opened.expect("it opens");
         let log = Log::Wal(Box::new(wal));
         let config = config.build().expect("in range");
-        let host = Host::new(config, log, restored, line, inbox).expect("it opens");
+        let host = Host::builder(config)
+            .transport(line, inbox)
+            .open(log.with(restored))
+            .expect("it opens");
         Driver::spawn(host).expect("threads")
     });
     (drivers.into(), disks)
@@ -338,7 +341,9 @@ fn with_faults_on_loop_thread() -> (Driver, FaultyFs) {
     let line = NullTransport(Arc::clone(&disk.control));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
     let (log, restored) = opened.expect("it opens");
-    let host = Host::new(config.build().expect("in range"), log, restored, line, inbox);
+    let host = Host::builder(config.build().expect("in range"))
+        .transport(line, inbox)
+        .open(log.with(restored));
     (Driver::spawn(host.expect("it opens")).expect("threads"), disk)
 }
 
@@ -445,7 +450,9 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
         let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
         let config = config.build().expect("in range");
         let panics = if n == 1 { Arc::clone(&panics) } else { Arc::default() };
-        let host = Host::new(config, Log::Memory, restored, FaultyTransport(line, panics), inbox);
+        let host = Host::builder(config)
+            .transport(FaultyTransport(line, panics), inbox)
+            .open(Log::Memory.with(restored));
         Driver::spawn(host.expect("it opens")).expect("threads")
     });
     let client = drivers[0].client();
@@ -468,7 +475,10 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let start = |config: crate::config::ConfigBuilder, dir: &str| {
         let (config, inbox) = (config.build().expect("valid"), Inbox::new());
         let line = MemoryNetwork::new().connect(id(1), inbox.clone());
-        let host = Host::open(config, &root.path().join(dir), line, inbox).expect("opens");
+        let host = Host::builder(config)
+            .transport(line, inbox)
+            .open(root.path().join(dir))
+            .expect("opens");
         Driver::spawn(host).expect("threads")
     };
     let founding =

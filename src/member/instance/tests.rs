@@ -147,9 +147,6 @@ impl Process {
         self.host = output.host.or(self.host.take());
         let Some(host) = &mut self.host else { return };
         let turn = host.turn(Now { mono: self.now, wall_ms: 0 });
-        for done in turn.housework.into_iter().filter_map(|task| task.run()) {
-            host.background_task_done(done);
-        }
         if turn.ended.is_some() {
             self.ended = turn.ended;
             self.host = None;
@@ -528,7 +525,8 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
     let inbox = Inbox::new();
     let transport = network.connect(id, inbox.clone());
-    let mut other = Host::new(config, Log::Memory, restored, transport, inbox).unwrap();
+    let mut other =
+        Host::builder(config).transport(transport, inbox).open(Log::Memory.with(restored)).unwrap();
 
     // The objection stands for the listening period of 3 s, of which one turn has passed.
     let objection_ends = process.now + Duration::from_millis(2_900);
@@ -596,7 +594,7 @@ fn a_full_mailbox_does_not_keep_a_report_from_the_node() {
     for _ in 0..2 {
         process.instance.publish(report.clone(), process.now);
         let now = Now { mono: process.now, wall_ms: 0 };
-        while process.host.as_mut().unwrap().turn(now).more {}
+        while process.host.as_mut().unwrap().turn(now).has_more {}
     }
     assert_eq!(process.status().warnings, ["a warning"]);
 }

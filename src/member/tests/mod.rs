@@ -354,7 +354,7 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     let network = TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone()).expect("a port");
     let config = Config::restoring(cluster, id, [id], backup).found_at_once(true);
     let config = patient(config).build().expect("it is right");
-    let host = Host::open(config, &world.data.path().join("0"), network, inbox);
+    let host = Host::builder(config).transport(network, inbox).open(world.data.path().join("0"));
     let node = Driver::spawn(host.expect("an empty directory")).expect("a thread");
     let read = node.client().get(&path, Consistency::Linearizable).wait().expect("it leads");
     assert_eq!(&read.0[..], b"1");

@@ -23,13 +23,16 @@ fn founder() -> RemoteClient {
         Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("new"), id(1), [id(1)]).build().unwrap();
     let now = Arc::clone(&testbed.now);
-    let host = Host::manual(config, MemoryStore::new()).unwrap();
+    let builder = Host::builder(config);
     let mut draws = 0_u128;
     let entropy = move || {
         draws += 1;
         draws.to_le_bytes()
     };
-    let mut host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
+    let mut host = builder
+        .simulated(Clock::new(move || *now.lock().unwrap()), entropy)
+        .open(MemoryStore::new())
+        .unwrap();
     host.found();
     // The remote client looks at the slots of three members.
     testbed.hosts = vec![Some(host), None, None];

@@ -89,14 +89,19 @@ pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Testbed {
         Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
     let config = Config::founding(ClusterId::named("sole"), id(1), [id(1)]).found_at_once(true);
     let config = Config { anchored, ..config.build().unwrap() };
-    let host = Host::manual(config, MemoryStore::new()).unwrap();
+    let builder = Host::builder(config);
     let now = Arc::clone(&testbed.now);
     let mut draws = 0_u128;
     let entropy = move || {
         draws += 1;
         draws.to_le_bytes()
     };
-    testbed.hosts.push(Some(host.simulated(Clock::new(move || *now.lock().unwrap()), entropy)));
+    testbed.hosts.push(Some(
+        builder
+            .simulated(Clock::new(move || *now.lock().unwrap()), entropy)
+            .open(MemoryStore::new())
+            .unwrap(),
+    ));
     testbed.leader();
     testbed
 }
@@ -253,7 +258,10 @@ fn a_paused_machine_suspends_its_leases() {
         draws += 1;
         [draws; 16]
     };
-    testbed.hosts[0] = testbed.hosts[0].take().map(|it| it.simulated(clock, draw));
+    let config = Config::founding(ClusterId::named("paused"), id(1), [id(1)]).found_at_once(true);
+    let builder = Host::builder(config.build().unwrap()).simulated(clock, draw);
+    testbed.hosts = vec![Some(builder.open(MemoryStore::new()).unwrap())];
+    testbed.leader();
     let session = testbed.session(1);
     let mut lock = session.lock(&"/lock".parse().expect("valid"));
     let lock: LockGuard = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
@@ -287,7 +295,7 @@ fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
         let rings = wakes.0.load(Ordering::SeqCst) > 0;
         // Only the turn at the deadline wakes the job. That turn also sets `told`, by which the
         // application's loop learns that a handle was notified.
-        assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
+        assert_eq!((rings, rings && turn.woke_handles), (mono == until, mono == until));
         *testbed.now.lock().expect("nobody panics") = turn.next_tick;
     }
     assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());

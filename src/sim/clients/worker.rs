@@ -82,7 +82,7 @@ impl Worker {
     }
 
     pub(in crate::sim) fn deliver(&mut self, now: Duration, server: NodeId, bytes: Bytes) {
-        self.host.step(server, bytes);
+        self.host.inbox().deliver(server, bytes);
         self.wake(now);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The work of those threads runs at once, but the host sees its result only after the time that it
 //! would have taken. A *chore* is a background task, such as writing a snapshot, which a turn
-//! returns in its `housework`.
+//! leaves to its caller.
 
 use std::{
     collections::VecDeque,
@@ -106,9 +106,9 @@ impl HostLoop {
             // Clear the request for a turn, which this turn fulfills. The result is not needed.
             self.client.signal().poll_stopped();
         }
-        let mut turn = self.host.turn(shown);
+        let mut turn = self.host.turn_without_tasks(shown);
         turn.messages.drain(..).for_each(|message| line.send(message));
-        for chore in turn.housework.drain(..) {
+        for chore in self.host.take_background_tasks() {
             let at = now + rng.between(Duration::from_millis(1), CHORE_MAX);
             // One thread runs the tasks, so they finish in order.
             let at = self.chores.back().map_or(at, |last| at.max(last.0));
@@ -120,7 +120,7 @@ impl HostLoop {
     /// Returns the reading of the host's clock at which it wants its next turn, or `None` if it
     /// wants one at once.
     pub(super) fn next_turn(&mut self, turn: &Turn, shown: Now) -> Option<Duration> {
-        if turn.more || self.has_work() {
+        if turn.has_more || self.has_work() {
             return None;
         }
         Some(match self.threads {

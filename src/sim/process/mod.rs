@@ -15,6 +15,7 @@ mod start;
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
 #[cfg(quorate_dev)]
@@ -29,8 +30,10 @@ pub(super) use self::{
 use crate::{
     client::{Client, call::Call},
     cost::Spent,
-    driver::{Host, Inbox},
+    driver::{Host, Inbox, Transport},
+    id::NodeId,
     node::{Ended, Message, Node},
+    op::Identities,
     remote::{ConnectionEvent, RemoteQueue},
     sim::{
         Application, Instance, Rng,
@@ -120,8 +123,7 @@ impl Machine {
         let is_futile = next_turn.is_none() && after == before;
         up.restless_turns = if next_turn.is_none() { up.restless_turns + 1 } else { 0 };
         up.futile_turns = if is_futile { up.futile_turns + 1 } else { 0 };
-        // The turn has delivered something to a handle.
-        if turn.told {
+        if turn.woke_handles {
             up.poll_by(up.working_until);
         }
         // A message departs after the waits for the disk and the work that preceded it in the turn.
@@ -272,6 +274,18 @@ impl Process {
     /// Schedules a poll of the application for `at` at the latest.
     pub(super) fn poll_by(&mut self, at: Duration) {
         self.poll_at = self.poll_at.min(at);
+    }
+
+    /// Delivers a message of a worker. The replies leave on the transport, addressed to `worker`.
+    pub(super) fn deliver_from_worker(&self, worker: NodeId, bytes: Bytes) {
+        let line = self.line.clone();
+        let reply = move |reply| line.clone().send(Message::new(worker, reply));
+        self.inbox.deliver_from_worker(
+            format!("worker {worker}"),
+            Identities::none(),
+            bytes,
+            reply,
+        );
     }
 
     /// Delivers events on the connection `number` of a remote client.

@@ -8,7 +8,7 @@ use std::{mem, path::Path, sync::Arc, time::Duration};
 use super::{HostLoop, Line, Process, host::Jobs};
 use crate::{
     config::Config,
-    driver::{Host, HostContext, HostError, Inbox, Log, Storage},
+    driver::{Host, HostContext, HostError, Inbox, Storage},
     node::Restored,
     sim::{
         Application, Rng,
@@ -81,10 +81,12 @@ impl Machine {
     /// Opens a plain host, which runs as under a `Driver`.
     fn open_host(&self, config: Config, line: &Line, rng: &mut Rng) -> Result<HostLoop, HostError> {
         let (wal, restored) = self.open_log(&config, rng)?;
-        let log = Log::Wal(Box::new(wal));
-        let host = Host::new(config, log, restored, line.clone(), Inbox::new())?;
+        let builder = Host::builder(config);
         let mut secrets = Rng::new(rng.next());
-        let host = host.simulated(self.clock.handle(), move || secrets.bytes());
+        let host = builder
+            .simulated(self.clock.handle(), move || secrets.bytes())
+            .transport(line.clone(), Inbox::new())
+            .open((wal, restored))?;
         Ok(HostLoop::driven(host, self.disk_thread))
     }
 

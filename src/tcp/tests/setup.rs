@@ -93,7 +93,10 @@ fn a_transport_serves_the_host_that_it_was_made_for() {
             .build()
             .expect("in range");
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
-        match Host::new(config, Log::Memory, restored, transport(inbox.clone()), inbox) {
+        match Host::builder(config)
+            .transport(transport(inbox.clone()), inbox)
+            .open(Log::Memory.with(restored))
+        {
             Ok(_) => None,
             Err(HostError::Transport(differs)) => Some(differs),
             Err(other) => panic!("{other}"),

@@ -58,7 +58,10 @@ pub(super) fn host_on(transport: impl Transport + 'static, inbox: Inbox, config:
     let id = config.id();
     let (boot, store) = (Boot { counter: 1, nonce: 1 }, [id.as_u64() as u8; 16]);
     let restored = Restored::new(StoreId::from_bytes(store), boot);
-    Host::new(config, Log::Memory, restored, transport, inbox).expect("it opens")
+    Host::builder(config)
+        .transport(transport, inbox)
+        .open(Log::Memory.with(restored))
+        .expect("it opens")
 }
 
 /// Returns a listener whose member never responds, because nothing runs its host, and whose

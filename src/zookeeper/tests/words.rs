@@ -240,7 +240,9 @@ fn with_a_full_disk_the_probes_fail_and_monitoring_continues() {
     let (wal, restored) = opened.expect("an empty disk");
     let inbox = Inbox::new();
     let network = MemoryNetwork::new().connect(id, inbox.clone());
-    let host = Host::new(config, Log::Wal(Box::new(wal)), restored, network, inbox);
+    let host = Host::builder(config)
+        .transport(network, inbox)
+        .open(Log::Wal(Box::new(wal)).with(restored));
     let driver = Driver::spawn(host.expect("it opens")).expect("there are threads");
     let listener = listener(&driver, ListenerOptions::default());
     let at = listener.local_addr();

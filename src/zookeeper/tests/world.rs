@@ -75,15 +75,19 @@ impl World {
             let line = board.connect(id, inbox.clone());
             let boot = Boot { counter: 1, nonce: 1 };
             let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
-            let host = Host::new(config, Log::Memory, restored, line, inbox).expect("it opens");
+            let builder = Host::builder(config);
             // The handles get a clock that stands still. On a busy machine the real clock would run
             // ahead of the turns, and count as a delay. `draws` replaces random bytes, and differs
             // between members.
             let mut draws = u128::from(id.as_u64()) << 64;
-            host.simulated(crate::task::Clock::new(|| Duration::ZERO), move || {
-                draws += 1;
-                draws.to_le_bytes()
-            })
+            builder
+                .simulated(crate::task::Clock::new(|| Duration::ZERO), move || {
+                    draws += 1;
+                    draws.to_le_bytes()
+                })
+                .transport(line, inbox)
+                .open(Log::Memory.with(restored))
+                .expect("it opens")
         });
         let host = hosts.next().expect("there is one");
         let others = hosts.collect();
@@ -129,7 +133,7 @@ impl World {
             }
             let turn = self.host.turn(Now { mono: self.now, wall_ms: 1_000 });
             // Time passes only when the member has no work left.
-            if !turn.more {
+            if !turn.has_more {
                 self.now = turn.next_tick;
             }
             self.gateway.take(&mut self.told);

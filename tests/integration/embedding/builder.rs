@@ -78,7 +78,8 @@ fn an_abandoned_open_starts_no_commit() {
 
 #[test]
 fn a_closed_host_starts_no_commit_and_reports_when_its_store_is_free() {
-    let with_threads = |store| Host::manual(alone(), store).unwrap().with_disk_threads().unwrap();
+    let with_threads =
+        |store| Host::builder(alone()).open(store).unwrap().with_disk_threads().unwrap();
     let with_jobs = |store| {
         Host::builder(alone()).disk_jobs(|job| drop(thread::spawn(job))).open(store).unwrap()
     };
@@ -118,7 +119,7 @@ fn a_driver_that_has_given_up_on_its_disk_starts_no_further_commit() {
     let started = || store.started.load(Ordering::SeqCst);
     let inbox = Inbox::new();
     let transport = quorate::driver::MemoryNetwork::new().connect(alone().id(), inbox.clone());
-    let host = Host::with_storage(alone(), store.clone(), transport, inbox).unwrap();
+    let host = Host::builder(alone()).transport(transport, inbox).open(store.clone()).unwrap();
     let driver = Driver::spawn(host).unwrap();
     // The loop thread may commit a small write itself. These are too large for that, so the stall
     // blocks only the disk thread.
@@ -173,7 +174,7 @@ fn a_simulated_host_takes_its_time_and_its_store_id_only_from_the_application() 
     }
     // Without `simulated`, a seed in the configuration must not make the ids repeat.
     let seeded =
-        || Host::manual(config(1, 3).seed(1).build().unwrap(), MemoryStore::new()).unwrap();
+        || Host::builder(config(1, 3).seed(1).build().unwrap()).open(MemoryStore::new()).unwrap();
     let [one, other] = [seeded(), seeded()].map(|host| host.node().status().incarnation);
     assert!(one.store != other.store && one.boot.nonce != other.boot.nonce);
 }

@@ -1,4 +1,4 @@
-//! `Host::manual`, and hosts on a `Store`.
+//! Hosts without a transport, and hosts on a `Store`.
 //!
 //! A manual host has no thread or transport: the test turns it, and carries its messages. The
 //! `limit` of `run_until` and `finish` is the size of the largest message that is delivered. It is
@@ -52,11 +52,10 @@ pub(super) fn run_until(
         for at in 0..hosts.len() {
             let turn = hosts[at].turn(hosts[at].now());
             // Only a host with a transport returns background tasks for its caller to run.
-            assert!(turn.housework.is_empty());
             timeout = timeout.min(turn.timeout);
             for Message { to, bytes, .. } in turn.messages {
                 if let Some(host) = hosts.iter().find(|it| it.id() == to && bytes.len() <= limit) {
-                    host.step(hosts[at].id(), bytes);
+                    host.inbox().deliver(hosts[at].id(), bytes);
                     timeout = Duration::ZERO;
                 }
             }
@@ -81,7 +80,7 @@ async fn calls_and_completed_writes_wake_an_async_loop() {
         // The shortest TTL must be at least two renewal intervals.
         limits.session_ttl_min = minute * 10;
         let slow = config(1, 1).tick_interval(minute).renewal_interval(minute).limits(limits);
-        let mut host = Host::manual(slow.build().unwrap(), MemoryStore::new()).unwrap();
+        let mut host = Host::builder(slow.build().unwrap()).open(MemoryStore::new()).unwrap();
         if has_threads {
             host = host.with_disk_threads().unwrap();
         }
@@ -122,7 +121,7 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
         // These limits cause early snapshots, and keep little of the log behind them.
         (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (16 << 10, 1 << 10);
         let config = config(id, 3).limits(limits).frame_bytes_max(LIMIT).build().unwrap();
-        Host::manual(config, stores[id as usize - 1].clone()).unwrap()
+        Host::builder(config).open(stores[id as usize - 1].clone()).unwrap()
     };
     let mut hosts = vec![open(1), open(2), open(3)];
     let service = Service::new(hosts[0].client());
@@ -163,7 +162,7 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
             options.segment_bytes = 1 << 20;
             let (cluster, id) = (config.cluster(), config.id());
             let log = Wal::open_with(dir.path(), cluster, id, options).unwrap();
-            let host = Host::manual(config, log).unwrap();
+            let host = Host::builder(config).open(log).unwrap();
             [if has_threads { host.with_disk_threads().unwrap() } else { host }]
         };
         let mut hosts = open();
@@ -205,7 +204,7 @@ impl Store for Faulty {
 #[test]
 fn disk_threads_keep_a_stalled_commit_off_the_loop_and_a_failed_one_stops_the_member() {
     let store = Faulty::default();
-    let host = Host::manual(config(1, 1).build().unwrap(), store.clone()).unwrap();
+    let host = Host::builder(config(1, 1).build().unwrap()).open(store.clone()).unwrap();
     let mut hosts = [host.with_disk_threads().unwrap()];
     let service = Service::new(hosts[0].client());
     finish(&mut hosts, 0, service.put("/value", "1"));
@@ -238,7 +237,7 @@ fn a_store_that_panics_stops_the_member_and_is_named() {
         }
     }
     // The one commit that succeeds is that of the opening.
-    let host = Host::manual(config(1, 1).build().unwrap(), Panics(MemoryStore::new(), 1));
+    let host = Host::builder(config(1, 1).build().unwrap()).open(Panics(MemoryStore::new(), 1));
     let mut hosts = [host.unwrap().with_disk_threads().unwrap()];
     run_until(&mut hosts, 0, |hosts| hosts[0].node().ended().is_some());
     assert!(hosts[0].node().ended().unwrap().to_string().contains("`Store::commit` panicked"));
@@ -246,7 +245,7 @@ fn a_store_that_panics_stops_the_member_and_is_named() {
 
 #[test]
 fn a_leader_that_prepares_to_stop_transfers_its_leadership() {
-    let open = |id| Host::manual(config(id, 3).build().unwrap(), MemoryStore::new()).unwrap();
+    let open = |id| Host::builder(config(id, 3).build().unwrap()).open(MemoryStore::new()).unwrap();
     let mut hosts = [1, 2, 3].map(open);
     let service = Service::new(hosts[0].client());
     finish(&mut hosts, usize::MAX, service.put("/value", "1"));
@@ -281,7 +280,7 @@ fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
     let open = |id: u64, limit| {
         let (config, inbox) = (config(id, 3).build().unwrap(), Inbox::new());
         let transport = Limited(network.connect(config.id(), inbox.clone()), limit);
-        Host::with_storage(config, stores[id as usize - 1].clone(), transport, inbox)
+        Host::builder(config).transport(transport, inbox).open(stores[id as usize - 1].clone())
     };
     // The smallest limit that a transport may declare is 256 bytes.
     assert!(matches!(open(1, 255), Err(HostError::Config(_))));
@@ -301,7 +300,7 @@ fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
 
 #[test]
 fn a_driver_refuses_a_manual_host() {
-    let host = Host::manual(config(1, 1).build().unwrap(), MemoryStore::new()).unwrap();
+    let host = Host::builder(config(1, 1).build().unwrap()).open(MemoryStore::new()).unwrap();
     assert_eq!(Driver::spawn(host).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
 }
 
@@ -328,7 +327,8 @@ fn a_stopping_driver_waits_for_a_write_as_slow_as_the_one_before() {
     let inbox = Inbox::new();
     let transport = MemoryNetwork::new().connect(config.id(), inbox.clone());
     let driver =
-        Driver::spawn(Host::with_storage(config, store, transport, inbox).unwrap()).unwrap();
+        Driver::spawn(Host::builder(config).transport(transport, inbox).open(store).unwrap())
+            .unwrap();
     let service = Service::new(driver.client().clone());
     wait::until_ok("a write", || service.put("/value", "1").wait());
     next_is_slow.store(true, Ordering::SeqCst);

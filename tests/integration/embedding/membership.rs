@@ -18,7 +18,7 @@ fn start(world: &mut World, number: NodeId, heals: bool) {
     };
     let builder = Host::builder(config.seed(number.as_u64()).build().unwrap());
     let builder = if heals { builder.self_healing() } else { builder };
-    world.add(builder.open(MemoryStore::new()).unwrap());
+    world.add(builder, MemoryStore::new());
 }
 
 fn three_voters(heals: bool) -> World {

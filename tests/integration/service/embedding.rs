@@ -46,7 +46,10 @@ impl TurnedHosts {
             let config = config.limits(fixtures::cluster::patient_limits()).build().unwrap();
             let inbox = Inbox::new();
             let transport = network.connect(id, inbox.clone());
-            Host::open(config, &data.path().join(id.to_string()), transport, inbox).unwrap()
+            Host::builder(config)
+                .transport(transport, inbox)
+                .open(data.path().join(id.to_string()))
+                .unwrap()
         };
         let hosts = ids.map(open).into();
         Self { hosts, network, clock: SystemClock::start(), offset, _data: data }
@@ -59,9 +62,7 @@ impl TurnedHosts {
         wait_until(|| {
             for host in &mut self.hosts[first..] {
                 let now = self.clock.now();
-                for task in host.turn(Now { mono: now.mono + self.offset, ..now }).housework {
-                    task.run().into_iter().for_each(|done| host.background_task_done(done));
-                }
+                host.turn(Now { mono: now.mono + self.offset, ..now });
             }
             output = done();
             output.is_some()
@@ -240,10 +241,7 @@ impl Process {
             self.stand_still();
             // The wall-clock time is arbitrary.
             let turn = host.turn(Now { mono: clock.now(), wall_ms: 1_700_000_000_000 });
-            for task in turn.housework {
-                task.run().into_iter().for_each(|done| host.background_task_done(done));
-            }
-            if !turn.more {
+            if !turn.timeout.is_zero() {
                 thread::sleep(Duration::from_millis(1));
             }
         }

@@ -70,8 +70,8 @@ impl Cluster {
             .limits(limits);
         let commits_left = 10 + self.random.below(150);
         let records = self.world.stores.entry(id).or_default().clone();
-        let host = Host::manual(config.build().expect("valid"), Crashing { records, commits_left });
-        self.world.add(host.expect("the store opens"));
+        let builder = Host::builder(config.build().expect("valid"));
+        self.world.add(builder, Crashing { records, commits_left });
     }
 
     /// Runs all members for 10 ms, and restarts those that crash.

@@ -261,8 +261,7 @@ impl Cluster {
         let disk = Arc::new(self.disks[&id].clone());
         let opened =
             quorate::internal::open_wal(disk, Dir::new(DATA), config.cluster(), id, options);
-        let host = Host::builder(config).open(opened.expect("the log opens"));
-        self.world.add(host.expect("a later release opens the store"));
+        self.world.add(Host::builder(config), opened.expect("the log opens"));
     }
 
     fn crash(&mut self, id: NodeId, keep: Keep) {

@@ -219,8 +219,7 @@ pub(crate) fn open(
         let id = config.id();
         let inbox = Inbox::new();
         let transport = network.connect(id, inbox.clone());
-        let host = Host::with_storage(config, storage(&id.to_string()), transport, inbox);
-        cluster.add(host.expect("a later release opens the store"));
+        cluster.add(Host::builder(config).transport(transport, inbox), storage(&id.to_string()));
     }
     cluster
 }

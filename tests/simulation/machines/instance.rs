@@ -338,14 +338,13 @@ impl Machine {
         let config = config.found_at_once(true).seed(rng.next()).build()?;
         let (wal, restored) = self.open_log(&config, &mut rng)?;
         let log = Log::Wal(Box::new(wal));
-        let mut host =
-            Host::new(config, log, restored, Line::new(self.disk.clone()), Inbox::new())?;
+        let mut host = Host::builder(config)
+            .transport(Line::new(self.disk.clone()), Inbox::new())
+            .open(log.with(restored))?;
         let wall_ms = self.clock.show(now).wall_ms;
         // Two seconds of ticks, in which the sole voter elects itself and writes its state.
         for tick in 0..40 {
-            let turn = host.turn(Now { mono: Duration::from_millis(50) * tick, wall_ms });
-            let done = turn.housework.into_iter().filter_map(|task| task.run());
-            done.for_each(|done| host.background_task_done(done));
+            host.turn(Now { mono: Duration::from_millis(50) * tick, wall_ms });
         }
         Ok(())
     }

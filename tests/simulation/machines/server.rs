@@ -139,8 +139,11 @@ impl Machine {
         }));
         let mut secrets = Rng::new(rng.next());
         let is_asked = self.is_asked_to_found(&config);
-        let host = Host::new(config, log, restored, line.clone(), Inbox::new())?;
-        let mut host = host.simulated(self.clock.handle(), move || secrets.bytes());
+        let builder = Host::builder(config);
+        let mut host = builder
+            .simulated(self.clock.handle(), move || secrets.bytes())
+            .transport(line.clone(), Inbox::new())
+            .open(log.with(restored))?;
         if is_asked {
             host.found();
         }

@@ -388,7 +388,7 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
     network.settle();
     assert!(network.may_stop(follower));
     for ((from, to), bytes) in stopped {
-        network.host(to.as_u64() as usize - 1).step(from, bytes);
+        network.host(to.as_u64() as usize - 1).inbox().deliver(from, bytes);
     }
     network.run_for(SECOND);
     // The follower must still hold its new permission.

@@ -400,7 +400,9 @@ fn replay(world: &mut World, case: &Replacement) -> Outcome {
     for _ in 0..10 {
         for message in &copies {
             let receiver = world.cluster.machines[message.to.as_u64() as usize - 1].host();
-            receiver.into_iter().for_each(|host| host.step(number, message.bytes.clone()));
+            receiver
+                .into_iter()
+                .for_each(|host| _ = host.inbox().deliver(number, message.bytes.clone()));
         }
         world.run_for(SECOND / 5)?;
     }

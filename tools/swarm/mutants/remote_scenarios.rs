@@ -13,6 +13,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
+        mpsc,
     },
     time::Duration,
 };
@@ -195,6 +196,8 @@ struct World {
     client_messages: Vec<Packet>,
     /// The number of messages that members have sent to the client, including lost ones.
     responses: u64,
+    /// The replies of the present turns to the client, each with its sender.
+    replies: (mpsc::Sender<(NodeId, Bytes)>, mpsc::Receiver<(NodeId, Bytes)>),
 }
 
 #[derive(Clone)]
@@ -225,6 +228,7 @@ impl World {
             stalled_sender: None,
             client_messages: Vec::new(),
             responses: 0,
+            replies: mpsc::channel(),
         };
         for id in member_ids() {
             world.start_member(id)?;
@@ -322,6 +326,9 @@ impl World {
                 self.send(from, message.to, message.bytes);
             }
         }
+        while let Ok((from, bytes)) = self.replies.1.try_recv() {
+            self.send(from, client_id(), bytes);
+        }
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, bytes: Bytes) {
@@ -344,11 +351,13 @@ impl World {
 
     fn deliver(&self, Packet { from, to, bytes, .. }: Packet) {
         if to == client_id() {
-            self.client.step(from, bytes);
+            self.client.inbox().deliver(from, bytes);
         } else if from == client_id() {
-            self.members[&to].step_client(from, Identities::none(), bytes);
+            let replies = self.replies.0.clone();
+            let reply = move |reply| drop(replies.send((to, reply)));
+            self.members[&to].inbox().deliver_from_worker(from, Identities::none(), bytes, reply);
         } else {
-            self.members[&to].step(from, bytes);
+            self.members[&to].inbox().deliver(from, bytes);
         }
     }
 }

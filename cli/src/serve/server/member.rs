@@ -76,7 +76,9 @@ impl Member {
         let Some((address, tcp_options)) = options.peer.as_ref().zip(tcp_options) else {
             // A server without a peer address has no peers, so its transport leads nowhere.
             let transport = MemoryNetwork::new().connect(id, inbox.clone());
-            let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
+            let driver = Driver::spawn(
+                Host::builder(config).transport(transport, inbox).open(log.with(restored))?,
+            )?;
             return Ok(Self { driver, transport: None, unimported });
         };
         let bind = |found: &[_]| {
@@ -105,7 +107,8 @@ impl Member {
         for action in supervisor.member_started(id) {
             transport::carry_out(&handle, &action);
         }
-        let driver = Driver::spawn(Host::new(config, log, restored, tcp, inbox)?)?;
+        let driver =
+            Driver::spawn(Host::builder(config).transport(tcp, inbox).open(log.with(restored))?)?;
         Ok(Self { driver, transport: Some(handle), unimported })
     }
 }

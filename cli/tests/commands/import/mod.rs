@@ -83,12 +83,10 @@ impl Migration {
         let config = Config::founding(ClusterId::named("zookeeper"), id, [id]).found_at_once(true);
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(
-            config.limits(fixtures::cluster::patient_limits()).build().unwrap(),
-            &self.dir().join("store"),
-            network,
-            inbox,
-        );
+        let host =
+            Host::builder(config.limits(fixtures::cluster::patient_limits()).build().unwrap())
+                .transport(network, inbox)
+                .open(self.dir().join("store"));
         let driver = Driver::spawn(host.unwrap()).unwrap();
         let mut options = ListenerOptions::default();
         let superuser = DigestId::of_password("super", "test").unwrap();

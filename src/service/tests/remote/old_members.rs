@@ -66,7 +66,7 @@ fn calls_fail_promptly_with_the_remedy_if_all_members_are_too_old() {
         now.mono += Duration::from_millis(10);
         for message in host.turn(now).messages {
             for packet in old_member_answers(&message.bytes, now.mono) {
-                host.step(message.to, packet);
+                host.inbox().deliver(message.to, packet);
             }
         }
     }

@@ -71,7 +71,7 @@ impl Hosts {
             for message in host.turn(host.now()).messages {
                 let packet = Packet { from, to: message.to, bytes: message.bytes };
                 if let Some(Packet { from, to, bytes }) = (self.route)(packet) {
-                    self.hosts[index(to)].step(from, bytes);
+                    self.hosts[index(to)].inbox().deliver(from, bytes);
                 }
             }
         }

@@ -135,7 +135,7 @@ fn a_worker_reports_a_wrong_sender() {
         hosts.pass(TICK);
         for bytes in replies.lock().unwrap().drain(..) {
             // This is the mistake: the replies come from `id(0)`.
-            worker.step(id(1), bytes);
+            worker.inbox().deliver(id(1), bytes);
         }
     }
     let error = call.try_take().unwrap().unwrap_err().to_string();
