@@ -6,12 +6,10 @@
 use std::{error::Error, path::Path, process::ExitCode, time::Duration};
 
 use quorate::{
-    ClusterId, Config, Consistency, NodeId,
-    client::{Client, Session},
-    driver::{Driver, Host, Inbox},
-    node::recipes::State,
+    Client, ClusterId, Config, Consistency, Host, NodeId, Service,
+    client::LeaseState,
+    driver::{Driver, Inbox},
     tcp::TcpTransport,
-    tree::CreateMode,
 };
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -27,46 +25,54 @@ fn run() -> Outcome<()> {
     let mut nodes = start_cluster(data.path())?;
     println!("Three members are up, each with its own log under {:?}.", data.path());
 
-    // Each member has an instance of the application, which holds a session on it.
-    let sessions = open_sessions(&nodes)?;
+    // Each member has an instance of the application, whose session has a TTL of 2 s.
+    let service = |node: &Driver| Service::with_ttl(node.client().clone(), Duration::from_secs(2));
+    let services: Vec<_> = nodes.iter().map(service).collect();
+    for service in &services {
+        service.ready().wait()?;
+    }
     let leader = leader_of(nodes[0].client())?.as_u64() as usize - 1;
     let (first, second, third) = (leader, (leader + 1) % 3, (leader + 2) % 3);
 
-    // Two instances campaign in an election, and the third observes it.
-    let election = "/app/leader".parse()?;
-    let chief = sessions[first].campaign(&election, "the first").wait()?;
-    let (node, token) = (leader + 1, chief.token());
+    // Two instances campaign in an election, and the third follows its leader.
+    let chief = services[first].join_election("/app/leader", "the first").wait()?;
+    let (node, token) = (leader + 1, chief.elected().wait()?.token());
     println!(
         "Member {node} is the Raft leader. Its instance wins the election with token {token}."
     );
-    let standby = sessions[second].campaign(&election, "the second");
-    let mut leaders = sessions[third].client().observe(&election);
-    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
+    let standby = services[second].join_election("/app/leader", "the second").wait()?;
+    let mut leaders = services[third].follow_leader("/app/leader").wait()?;
+    println!("The third instance sees leader {:?}.", leaders.latest());
 
-    // A lock guard needs only the local clock to determine whether the lock is still held.
-    let lock = sessions[third].lock(&"/locks/report".parse()?).wait()?;
-    if let State::Held { token, until } = lock.state() {
-        let left = until.saturating_sub(sessions[third].client().now());
+    // A lock's term needs only the local clock to determine whether the lock is still held.
+    let survivor = services[third].client();
+    let lock = services[third].lock("/locks/report").acquire().wait()?;
+    if let LeaseState::Held { until } = lock.term().state() {
+        let (token, left) = (lock.term().token(), until.saturating_sub(survivor.now()));
         println!("It holds a lock, too: token {token}, safe for another {left:.1?}.");
     }
     lock.release().wait()?;
 
-    let written = write_acknowledged(&sessions[first], 1_000)?;
+    let written = write_acknowledged(&services[first], 1_000)?;
     println!("{written} writes were acknowledged: each is on the disks of at least two members.");
 
     println!("Stopping member {node}. The session of its instance must expire first.");
-    let stopped = sessions[third].client().now();
+    let stopped = survivor.now();
     nodes.remove(leader).stop();
-    println!("  its instance sees: {:?}", chief.state());
+    println!("  its instance still leads: {}", chief.is_leader());
 
-    let successor = standby.wait()?;
-    let took = sessions[third].client().now().saturating_sub(stopped);
+    let successor = standby.elected().wait()?;
+    let took = survivor.now().saturating_sub(stopped);
     println!("The second instance took over after {took:.1?}.");
     println!("  its token is {} (before: {token})", successor.token());
     assert!(successor.token() > token, "each leader has a higher token");
-    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
+    for value in leaders.by_ref() {
+        if value?.is_some_and(|name| name == "the second") {
+            println!("The third instance sees the new leader.");
+            break;
+        }
+    }
 
-    let survivor = sessions[third].client();
     for n in 0..written {
         let path = format!("/orders/{n}").parse()?;
         let (order, _) = survivor.get(&path, Consistency::Linearizable).wait()?;
@@ -103,22 +109,12 @@ fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
     Ok(nodes)
 }
 
-/// Opens a session on each member, which waits until the cluster has a leader.
-fn open_sessions(nodes: &[Driver]) -> Outcome<Vec<Session>> {
-    let open = |node: &Driver| node.client().open_session(Duration::from_secs(2));
-    let opening: Vec<_> = nodes.iter().map(open).collect();
-    let opened = opening.into_iter().map(|it| it.wait());
-    Ok(opened.collect::<Result<_, _>>()?)
-}
-
-/// Pipelines `count` writes. A session's writes apply exactly once and in order, even if the leader
+/// Pipelines `count` writes. A service's writes apply exactly once and in order, even if the leader
 /// changes.
-fn write_acknowledged(session: &Session, count: usize) -> Outcome<usize> {
-    session.create(&"/orders".parse()?, "", CreateMode::Persistent).wait()?;
+fn write_acknowledged(service: &Service, count: usize) -> Outcome<usize> {
     let mut answers = Vec::new();
     for i in 0..count {
-        let path = format!("/orders/{i}").parse()?;
-        answers.push(session.create(&path, format!("order {i}"), CreateMode::Persistent));
+        answers.push(service.put(format!("/orders/{i}"), format!("order {i}")));
     }
     for answer in answers {
         answer.wait()?;

@@ -19,13 +19,12 @@ use crate::{
             gate::Seen,
             gateway::{GatewayCell, GatewayRequest},
             session::SessionCell,
-            stream::Stream,
         },
     },
     id::{LeaseId, Secret, Zxid},
     op::{Identities, Txn},
     path::Path,
-    recipes::{Layout, Leadership, contender::OwnZnode, layout::ContenderRole},
+    recipes::{Layout, contender::OwnZnode, layout::ContenderRole},
     remote::{ConnectionEvent, RemoteQueue},
     request::{Read, Request, Watch, WatchId},
 };
@@ -121,15 +120,6 @@ pub(crate) enum Call {
         id: u64,
         promise: Promise<()>,
     },
-    /// Starts reporting the leaders of the election at `path` to `cell`.
-    Observe {
-        id: u64,
-        who: Identities,
-        path: Path,
-        cell: Arc<Stream<Leadership>>,
-    },
-    /// Ends the `Observe` with this id.
-    Unobserve(u64),
     /// Reports that the last handle of a *followed path*, a local copy that a watch keeps current,
     /// was dropped.
     Unfollow(u64),
@@ -184,13 +174,11 @@ impl Call {
     /// node.
     pub(crate) fn times_out(&self) -> bool {
         // A call that a full mailbox may not reject (see `is_bounded`) must not be lost by a
-        // timeout either. Of the others, contenders and observers wait without a timeout, a failed
+        // timeout either. Of the others, contenders wait without a timeout, a failed
         // `Gateway` call would end all clients of that gateway, and no caller waits for the result
         // of `Progress`.
-        let has_no_timeout = matches!(
-            self,
-            Self::Contend { .. } | Self::Observe { .. } | Self::Gateway { .. } | Self::Progress(_)
-        );
+        let has_no_timeout =
+            matches!(self, Self::Contend { .. } | Self::Gateway { .. } | Self::Progress(_));
         self.is_bounded() && !has_no_timeout
     }
 
@@ -234,7 +222,6 @@ impl Call {
                 | Self::Release { .. }
                 // The znode already exists, and only this contender would delete it.
                 | Self::Contend { start: Start::Adopt(_), .. }
-                | Self::Unobserve(_)
                 | Self::Unfollow(_)
                 | Self::GatewayGone(_)
                 | Self::Remote { .. }
@@ -272,7 +259,6 @@ impl Call {
             Self::Close { promise, .. } | Self::Release { promise, .. } => promise.fail(failure),
             #[cfg(feature = "tcp")]
             Self::Flush(promise) => promise.fail(failure),
-            Self::Observe { cell, .. } => cell.end(error(failure)),
             Self::Local(call) => call.refuse(error(failure)),
             // Some of the gateway's requests are lost, so later ones must not be answered.
             Self::Gateway { gateway, .. } => gateway.end(error(failure)),
@@ -288,7 +274,6 @@ impl Call {
             | Self::EndScan(_)
             | Self::Leave(_)
             | Self::Shorten { .. }
-            | Self::Unobserve(_)
             | Self::GatewayGone(_) => {}
         }
     }

@@ -26,7 +26,7 @@ pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
 pub(crate) mod ownership;
-pub(crate) mod recipe;
+pub(crate) mod position;
 mod runtime;
 mod scan;
 mod session;
@@ -53,7 +53,6 @@ use crate::{
         calls::{WATCH_BUFFER, calls, pick},
         completion::{Decode, Promise},
         local::LocalCall,
-        state::stream::Stream,
     },
     config::Limits,
     id::{LeaseId, NodeId, Secret, Zxid},
@@ -72,14 +71,14 @@ pub use error::Error;
 pub(crate) use error::NodeGone;
 pub(crate) use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
-pub use recipe::{Acquire, LeaderGuard, LockGuard};
+pub(crate) use position::{Acquire, Position};
 pub use scan::Scan;
 pub use session::Session;
 pub(crate) use shared::Shared;
 pub(crate) use state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest};
 pub use state::{session::SessionKey, stream::Changes, written::Written};
 pub use states::States;
-pub use watcher::{Observation, Watcher};
+pub use watcher::Watcher;
 
 pub use crate::task::Clock;
 
@@ -205,17 +204,6 @@ impl Client {
     // Expands to the reads, writes and watches that `Client` and `Session` have in common
     // (`calls.rs`).
     calls!();
-
-    /// Observes the leader of the election at `path`, whichever `Layout` its candidates use for the
-    /// names of their znodes. Returns immediately.
-    #[doc(alias = "getLeader")]
-    pub fn observe(&self, path: &Path) -> Observation {
-        let cell = Arc::new(Stream::new());
-        let id = self.next_id();
-        let who = self.identities.clone();
-        self.call(Call::Observe { id, who, path: path.clone(), cell: Arc::clone(&cell) });
-        Observation::new(id, cell, Arc::clone(&self.shared.mailbox))
-    }
 
     /// Opens a session that expires after `ttl` without a keep-alive. The handle sends the
     /// keep-alives.

@@ -22,7 +22,7 @@ use crate::{
     id::Zxid,
     op::{Check, Guard, OpError, Outcome, Txn},
     path::Path,
-    recipes::{State, contender::OwnZnode},
+    recipes::contender::OwnZnode,
     request::RequestError,
     task::{Notify, Subscription},
 };
@@ -180,16 +180,6 @@ impl Ownership {
             return LeaseState::Lost;
         }
         lease
-    }
-
-    /// Returns the state as the guards report it.
-    pub(super) fn guard_state(&self) -> State {
-        let token = self.token();
-        match self.lease_state() {
-            LeaseState::Held { until } => State::Held { token, until },
-            LeaseState::Suspended => State::Suspended { token },
-            LeaseState::Lost => State::Lost,
-        }
     }
 
     pub(crate) fn states(self: &Arc<Self>) -> States {

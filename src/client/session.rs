@@ -2,7 +2,7 @@
 //!
 //! All clones share one `SessionHandle`, whose drop closes the session. The `SessionCell` inside it
 //! is the state that the host updates. A reference to the cell alone, such as that of a queued
-//! write, does not keep the session open. A lock's guard does, because it has a `Session`.
+//! write, does not keep the session open. A position in a queue does, because it has a `Session`.
 
 use std::{
     convert::identity,
@@ -22,7 +22,6 @@ use crate::{
         calls::{WATCH_BUFFER, calls, pick},
         completion::{Decode, Promise},
         local::LocalCall,
-        recipe::{Held, LeaderGuard, LockGuard},
         state::session::SessionCell,
         states::Observable,
     },
@@ -30,12 +29,13 @@ use crate::{
     namespace::{Past, View},
     op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    recipes::{Layout, layout::ContenderRole},
     request::{Caller, Consistency, Detach, Output, Read, ReadOp, Watch},
     task::Subscription,
 };
 
-/// A session, which is kept alive while any clone of this handle or any of its guards exists.
+/// A session, which is kept alive while any clone of this handle exists.
+///
+/// For locks and elections, use a [`Service`](crate::Service), which manages its own session.
 ///
 /// Writes are applied exactly once and in submission order, even across leader changes. If a write
 /// is rejected, by the node or by the queue that leads to it, later writes fail with
@@ -46,13 +46,11 @@ use crate::{
 /// write, unless the session ends first. A read waits for the session's earlier writes, so it shows
 /// their outcome.
 ///
-/// When a session expires (see [`over`](Self::over)), its ephemeral znodes, locks and leaderships
-/// are lost, along with anything that depended on them. Open a new session, then register and
-/// acquire them again.
+/// When a session expires (see [`over`](Self::over)), its ephemeral znodes are lost, along with
+/// anything that depended on them. Open a new session, and create them again.
 ///
 /// Dropping the last handle closes the session and deletes its ephemeral znodes, without blocking.
-/// A lock counts as a handle until its release, which follows the session's earlier writes, has
-/// been applied. To keep the session and attach it elsewhere, use [`leave`](Self::leave).
+/// To keep the session and attach it elsewhere, use [`leave`](Self::leave).
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -60,8 +58,6 @@ use crate::{
 /// use quorate::tree::CreateMode;
 /// let session = client.open_session(Duration::from_secs(10)).wait()?;
 /// session.create(&"/here/me".parse()?, "10.0.0.1", CreateMode::Ephemeral).wait()?;
-/// let guard = session.lock(&"/locks/a".parse()?).wait()?;
-/// println!("held with token {}", guard.token());
 /// # Ok(())
 /// # }
 /// ```
@@ -123,53 +119,6 @@ impl Session {
                 self.request(identity, |promise| Call::Local(LocalCall::view(caller, promise)))
             }
         }
-    }
-
-    /// Waits, without a timeout, for the fair lock at `path` in Curator's layout. The lock is not
-    /// reentrant, even within one session. See [`lock_with`](Self::lock_with).
-    #[doc(alias("mutex", "InterProcessMutex", "acquire"))]
-    pub fn lock(&self, path: &Path) -> Acquire<LockGuard> {
-        self.lock_with(Layout::Curator, path, Bytes::new())
-    }
-
-    /// Waits, without a timeout, for the fair lock at `path`. Missing parents are created as
-    /// containers. Other clients can read `data`, which should identify the contender.
-    ///
-    /// Dropping the result cancels the wait; see also [`Acquire::wait_timeout`].
-    pub fn lock_with(
-        &self,
-        layout: Layout,
-        path: &Path,
-        data: impl Into<Bytes>,
-    ) -> Acquire<LockGuard> {
-        let path = path.clone();
-        let data = data.into();
-        self.contend(Start::Join { layout, role: ContenderRole::Lock, path, data }, LockGuard::new)
-    }
-
-    /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
-    /// An election must not share its path with a lock. See [`campaign_with`](Self::campaign_with).
-    #[doc(alias("election", "LeaderLatch"))]
-    pub fn campaign(&self, path: &Path, proposal: impl Into<Bytes>) -> Acquire<LeaderGuard> {
-        self.campaign_with(Layout::Curator, path, proposal)
-    }
-
-    /// Waits, without a timeout, to become the leader at `path`. The oldest candidate leads.
-    /// Missing parents are created as containers. [Observers](Client::observe) see `proposal`.
-    ///
-    /// Dropping the result withdraws the candidacy.
-    pub fn campaign_with(
-        &self,
-        layout: Layout,
-        path: &Path,
-        proposal: impl Into<Bytes>,
-    ) -> Acquire<LeaderGuard> {
-        let path = path.clone();
-        let data = proposal.into();
-        self.contend(
-            Start::Join { layout, role: ContenderRole::Candidate, path, data },
-            LeaderGuard::new,
-        )
     }
 
     /// Closes the session after all earlier writes and reads, and deletes its ephemeral znodes.
@@ -288,10 +237,9 @@ impl Session {
         }
     }
 
-    /// Starts a contender. Once it holds the lock, `guard` wraps its position in the handle that
-    /// the caller gets.
-    pub(crate) fn contend<T>(&self, start: Start, guard: fn(Held) -> T) -> Acquire<T> {
-        Acquire::start(self, start, guard)
+    /// Starts a contender for a lock or a leadership.
+    pub(crate) fn contend(&self, start: Start) -> Acquire {
+        Acquire::start(self, start)
     }
 }
 

@@ -36,11 +36,10 @@ pub(crate) trait Observable: Send + Sync {
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::client::LeaseState;
-/// let lock = session.lock(&"/locks/a".parse()?).wait()?;
-/// for state in lock.states() {
+/// for state in session.states() {
 ///     match state {
 ///         LeaseState::Held { .. } => println!("held"),
-///         LeaseState::Suspended => println!("suspended: another client may hold the lock"),
+///         LeaseState::Suspended => println!("suspended: the session may have expired"),
 ///         _ => println!("lost"),
 ///     }
 /// }
@@ -103,8 +102,8 @@ impl States {
     /// Waits until the state is [`LeaseState::Lost`], which is final.
     ///
     /// ```no_run
-    /// # async fn example(lock: quorate::client::LockGuard) {
-    /// lock.states().lost().await;
+    /// # async fn example(term: quorate::Term) {
+    /// term.states().lost().await;
     /// # }
     /// ```
     pub async fn lost(mut self) {

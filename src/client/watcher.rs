@@ -1,5 +1,4 @@
-//! Streams of watch events and of an election's leaders, which the host pushes into a shared
-//! buffer.
+//! The stream of watch events, which the host pushes into a shared buffer.
 
 use std::{
     fmt,
@@ -17,7 +16,6 @@ use crate::{
         state::stream::{Delivery, Stream},
     },
     namespace::View,
-    recipes::Leadership,
     request::WatchId,
 };
 
@@ -159,71 +157,5 @@ impl fmt::Debug for Watcher {
     }
 }
 
-/// A stream of an election's leaders. It yields only the latest leader, and never an older one
-/// after a newer one.
-///
-/// ```no_run
-/// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
-/// for leadership in client.observe(&"/app/leader".parse()?) {
-///     let leadership = leadership?;
-///     println!("{:?} leads with token {}", leadership.proposal, leadership.token);
-/// }
-/// # Ok(())
-/// # }
-/// ```
-pub struct Observation {
-    id: u64,
-    cell: Arc<Stream<Leadership>>,
-    mailbox: Arc<Mailbox>,
-}
-
-impl Observation {
-    pub(crate) fn new(id: u64, cell: Arc<Stream<Leadership>>, mailbox: Arc<Mailbox>) -> Self {
-        Self { id, cell, mailbox }
-    }
-
-    /// Blocks for at most `timeout` until the next leadership. Returns `None` on timeout, and after
-    /// the stream has ended.
-    ///
-    /// # Panics
-    ///
-    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
-    pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Leadership, Error>> {
-        self.cell.take_within(Some(timeout), self.mailbox.signal().loop_thread())
-    }
-
-    /// Waits for the next leadership, without a timeout. Returns `None` after an error.
-    pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Leadership, Error>>> + '_ {
-        std::future::poll_fn(|cx| self.poll_next(cx))
-    }
-
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Leadership, Error>>> {
-        self.cell.poll_take(cx, self.mailbox.signal().loop_thread())
-    }
-}
-
-// These implement `Stream` with the given type of item, through the method `poll_next`. The
-// `into_stream` of a `Watcher` first calls `without_view`.
+// `into_stream` first calls `without_view`.
 super::streams::impl_stream!(Watcher, Result<Changes, Error>, poll_next, without_view);
-super::streams::impl_stream!(Observation, Result<Leadership, Error>, poll_next);
-
-impl Iterator for Observation {
-    type Item = Result<Leadership, Error>;
-
-    /// Blocks until the next leadership. Returns `None` after the stream has ended.
-    fn next(&mut self) -> Option<Self::Item> {
-        self.cell.take_within(None, self.mailbox.signal().loop_thread())
-    }
-}
-
-impl Drop for Observation {
-    fn drop(&mut self) {
-        self.mailbox.call(Call::Unobserve(self.id));
-    }
-}
-
-impl fmt::Debug for Observation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Observation").finish_non_exhaustive()
-    }
-}

@@ -152,25 +152,6 @@ impl Observer {
         }
     }
 
-    /// Lists the candidates again if the watched znode has changed without an event, which happens
-    /// while an ACL hides it. `stat` was read at `zxid`, and is `None` if the znode did not exist.
-    #[cfg(feature = "driver")]
-    pub(crate) fn check_watched(&mut self, zxid: Zxid, stat: Option<&Stat>) {
-        if self.phase != Phase::Watching {
-            return;
-        }
-        // With a leader, the watched znode is the leader's. Otherwise it is the election's, whose
-        // pzxid is that of the last change to its children.
-        let has_changed = match &self.current {
-            Some(leadership) => stat.is_none_or(|leader| leader.mzxid > leadership.zxid),
-            None => stat.is_some_and(|election| election.pzxid > self.seen),
-        };
-        if has_changed {
-            self.seen = self.seen.max(zxid);
-            self.phase = NEW_LISTING;
-        }
-    }
-
     fn handle_page(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
         if zxid < self.seen {
             // An older page could show a leader that has already been replaced.

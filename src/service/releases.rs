@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{inner::Inner, recipes::RecipeClaim, registry::Registry};
 use crate::{
-    client::{Acquire, Client, Completion, Error, completion::Promise, recipe::Held},
+    client::{Acquire, Client, Completion, Error, completion::Promise},
     op::Outcome,
     path::Path,
     task::Notify,
@@ -179,7 +179,7 @@ impl ClaimRelease for Completion<()> {
 }
 
 /// A place in a queue.
-impl ClaimRelease for Acquire<Held> {
+impl ClaimRelease for Acquire {
     fn start_release(self, _: &Client) -> Completion<()> {
         self.leave()
     }

@@ -11,10 +11,12 @@ use parking_lot::Mutex;
 
 use super::{inner::Inner, registry::Registered};
 use crate::{
-    client::{Acquire, Error, LockGuard},
+    client::{Acquire, Error, Position},
+    client::{LeaseState, call::Start},
     op::List,
     path::Path,
-    recipes::{Layout, State, layout::sequence},
+    recipes::layout::ContenderRole,
+    recipes::{Layout, layout::sequence},
     request::Consistency,
     task::{Notify, Until},
 };
@@ -33,7 +35,7 @@ pub(super) struct LocalQueue {
 
 /// The lock in the cluster that lets one service make attempts.
 struct ClusterLock {
-    guard: LockGuard,
+    guard: Position,
     /// The time after which the lock is released instead of being passed to the next call.
     ends_at: Duration,
 }
@@ -128,7 +130,12 @@ impl<'a> QueuedUpdate<'a> {
         // claim tells the waiters the total.
         let hold_time = sharing_time + overrun_timeout(self.service, attempt_duration);
         // All services must name the lock's znodes alike, whichever layout their own locks use.
-        let place = session.lock_with(Layout::Curator, &path, hold_time.as_millis().to_string());
+        let place = session.contend(Start::Join {
+            layout: Layout::Curator,
+            role: ContenderRole::Lock,
+            path: path.clone(),
+            data: hold_time.as_millis().to_string().into(),
+        });
 
         match self.acquire(&path, place, attempt_duration).await? {
             Some(guard) => {
@@ -148,9 +155,9 @@ impl<'a> QueuedUpdate<'a> {
     async fn acquire(
         &self,
         path: &Path,
-        mut place: Acquire<LockGuard>,
+        mut place: Acquire,
         attempt_duration: Duration,
-    ) -> Result<Option<LockGuard>, Error> {
+    ) -> Result<Option<Position>, Error> {
         let client = &self.service.client;
         // Joining the queue takes several requests, so it gets twice the usual time.
         let joins_by = client.now() + 2 * overrun_timeout(self.service, Duration::ZERO);
@@ -219,7 +226,7 @@ impl<'a> QueuedUpdate<'a> {
 
 impl ClusterLock {
     fn is_held(&self) -> bool {
-        matches!(self.guard.state(), State::Held { .. })
+        matches!(self.guard.ownership().lease_state(), LeaseState::Held { .. })
     }
 }
 

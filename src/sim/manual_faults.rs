@@ -96,17 +96,15 @@ impl Cluster {
     ///
     /// ```
     /// use std::time::Duration;
-    /// use quorate::{node::recipes::State, sim::Cluster};
+    /// use quorate::{client::LeaseState, sim::Cluster};
     /// let second = Duration::from_secs(1);
     /// let mut cluster = Cluster::builder().build()?;
     /// let holder = cluster.run_until(30 * second, |it| it.leader())?;
     /// let mut opening = cluster.client(holder).expect("it runs").open_session(2 * second);
     /// let session = cluster.run_until(30 * second, |_| opening.try_take())??;
-    /// let mut locking = session.lock(&"/lock".parse()?);
-    /// let guard = cluster.run_until(30 * second, |_| locking.try_take())??;
     /// cluster.pause(holder, 5 * second); // longer than the session's TTL
     /// cluster.run_for(5 * second)?;
-    /// assert!(!matches!(guard.state(), State::Held { .. }));
+    /// assert!(!matches!(session.state(), LeaseState::Held { .. }));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn pause(&mut self, node: NodeId, time: Duration) {

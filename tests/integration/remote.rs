@@ -63,8 +63,8 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     let client = Client::connect([&cluster.founders.addresses()[0]]).start().unwrap();
     let session = client.open_session(wait::NEVER).wait().unwrap();
     session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
-    let lock = session.lock(&path("/lock")).wait().unwrap();
     let service = Service::with_ttl(client.clone(), wait::NEVER);
+    let lock = service.lock("/lock").acquire().wait().unwrap();
     let last = service.follow("/last").wait().unwrap();
     let prefix = quorate::Path::sequential_prefix("/q/n-").unwrap();
     let mut count = 0;
@@ -96,7 +96,7 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     assert_eq!(listed.stat.children, count);
     session.create(&path("/last"), "done", CreateMode::Persistent).wait().unwrap();
     wait::until("the last write", || last.get() == Some("done".into()));
-    assert!(matches!(lock.state(), quorate::service::State::Held { .. }));
+    assert!(lock.term().is_held());
 }
 
 #[test]

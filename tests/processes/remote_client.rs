@@ -19,7 +19,6 @@ use quorate::tree::{Detail, Filter, Watch};
 use quorate::{
     Consistency, Path,
     client::{Client, LeaseState, Session},
-    service::State,
     tree::{CreateMode, List},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -91,7 +90,8 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     let session = client.open_session(wait::NEVER).wait().unwrap();
     let path = |text: &str| text.parse::<Path>().unwrap();
     session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
-    let lock = session.lock(&path("/lock")).wait().unwrap();
+    let service = quorate::Service::with_ttl(client.clone(), wait::NEVER);
+    let lock = service.lock("/lock").acquire().wait().unwrap();
     // Setting this ends the writer.
     let over = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
@@ -145,7 +145,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     writer.join().unwrap();
     let listed = client.list(List::of(path("/q")), Consistency::Linearizable).wait().unwrap();
     assert_eq!(listed.stat.children, count());
-    assert!(matches!(lock.state(), State::Held { .. }));
+    assert!(lock.term().is_held());
 }
 
 /// One client watches large znodes, and then stops reading from its socket. The benchmark `remote`

@@ -103,24 +103,25 @@ fn check_sessions_and_watches(client: &Client, root: &str) -> Result<()> {
 }
 
 fn check_locks(client: &Client, root: &str) -> Result<()> {
-    let path: Path = format!("{root}/lock").parse()?;
-    let first = client.open_session(SESSION_TTL).wait()?;
-    let second = client.open_session(SESSION_TTL).wait()?;
-    let held = first.lock(&path).wait()?;
-    let overtook = second.lock(&path).wait_timeout(Duration::from_millis(100))?;
-    assert!(overtook.is_none(), "two sessions hold {path}");
+    let path = format!("{root}/lock");
+    let [first, second] = [(); 2].map(|()| Service::with_ttl(client.clone(), SESSION_TTL));
+    let held = first.lock(&path).acquire().wait()?;
+    let overtook = second.try_lock(&path).acquire().wait();
+    assert!(overtook.is_err(), "two sessions hold {path}");
 
-    let token = held.token();
-    let fence = held.fence();
-    let waiting = second.lock(&path);
+    let token = held.term().token();
+    let fence = held.term().fence();
+    let lock = second.lock(&path);
+    let waiting = std::thread::spawn(move || lock.acquire().wait());
     held.release().wait()?;
-    let next = waiting.wait()?;
-    assert!(next.token() > token);
+    let next = waiting.join().expect("it does not panic")?;
+    assert!(next.term().token() > token);
     let set = Txn::new(Op::Set { path: root.parse()?, data: "fenced".into(), version: None });
     // `fence` is a guard on the znode of the first holder, which its release has deleted.
     let stale = first.txn(set.clone().guard(fence)).wait().expect_err("the fence is stale");
     assert!(matches!(stale.op(), Some(OpError::GuardFailed { .. })), "{stale}");
-    next.txn(set).wait()?;
+    next.term().txn(set).wait()?;
+    next.release().wait()?;
     first.close().wait()?;
     Ok(second.close().wait()?)
 }
@@ -129,18 +130,19 @@ fn check_locks(client: &Client, root: &str) -> Result<()> {
 fn hold(service: &Service, root: &str) -> Result<()> {
     let path: Path = format!("{root}/value").parse()?;
     service.put(&path, "before").wait()?;
-    let session = service.client().open_session(SESSION_TTL).wait()?;
-    let lock = session.lock(&format!("{root}/lock").parse()?).wait()?;
+    let holder = Service::with_ttl(service.client().clone(), SESSION_TTL);
+    let lock = holder.lock(format!("{root}/lock")).acquire().wait()?;
     let mut watcher = service.client().watch(Filter::Node(path.clone()), None).wait()?;
     let mut value = service.follow(&path).wait()?;
     // The script replaces the members after this line, and then closes standard input.
     println!("holding");
 
     io::copy(&mut io::stdin(), &mut io::sink())?;
-    lock.txn(Txn::new(Op::Set { path, data: "after".into(), version: None })).wait()?;
+    lock.term().txn(Txn::new(Op::Set { path, data: "after".into(), version: None })).wait()?;
     expect_events(&mut watcher, &[EventKind::DataChanged])?;
     wait_until(&mut value, |value| *value == Some("after".into()))?;
-    Ok(session.close().wait()?)
+    lock.release().wait()?;
+    Ok(holder.close().wait()?)
 }
 
 fn wait_until<T>(followed: &mut Followed<T>, is_expected: impl Fn(&T) -> bool) -> Result<()> {

@@ -9,8 +9,7 @@ use std::sync::{
 };
 
 use quorate::{
-    Consistency,
-    client::Session,
+    Consistency, Service,
     service::Layout,
     tree::{Op, Txn},
 };
@@ -42,21 +41,20 @@ impl Protected {
 }
 
 /// Acquires the lock `ROUNDS` times, and increments the count in a fenced write each time.
-pub(crate) async fn lock_as_handle(session: Session, layout: Layout, protected: Arc<Protected>) {
+pub(crate) async fn lock_as_handle(service: Service, protected: Arc<Protected>) {
     let count = path("/count");
     for _ in 0..ROUNDS {
-        let guard =
-            session.lock_with(layout, &path("/locks/one"), "a handle").await.expect("the lock");
-        protected.enter(guard.fence().path.as_str());
-        let read = session.client().get(&count, Consistency::Linearizable);
+        let guard = service.lock("/locks/one").data("a handle").acquire().await.expect("the lock");
+        protected.enter(guard.term().fence().path.as_str());
+        let read = service.client().get(&count, Consistency::Linearizable);
         let (data, stat) = read.await.expect("read");
         let (data, version) = (next(&data).into(), Some(stat.version));
         let set = Op::Set { path: count.clone(), data, version };
-        guard.txn(Txn::new(set)).await.expect("it holds");
+        guard.term().txn(Txn::new(set)).await.expect("it holds");
         protected.leave();
         guard.release().await.expect("released");
     }
-    session.close().await.expect("closed");
+    service.close().await.expect("closed");
 }
 
 /// Returns the decimal number after `count`.
@@ -65,9 +63,9 @@ pub(crate) fn next(count: &[u8]) -> String {
     (count + 1).to_string()
 }
 
-/// Opens a session on the member `at`, with a TTL that outlasts the test.
-pub(crate) async fn session(cluster: &Cluster, at: usize) -> Session {
-    cluster.handle(at).open_session(testkit::wait::NEVER).await.expect("a session")
+/// Returns a service on the member `at`, with a TTL that outlasts the test.
+pub(crate) fn service(cluster: &Cluster, at: usize, layout: Layout) -> Service {
+    Service::with_ttl(cluster.handle(at).clone(), testkit::wait::NEVER).with_layout(layout)
 }
 
 /// The number of times that each contender acquires the lock.

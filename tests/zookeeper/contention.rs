@@ -9,7 +9,7 @@ use zookeeper_client::{Acls, Client, LockOptions, LockPrefix};
 
 use crate::{
     cluster::{Cluster, MEMBERS, PERSISTENT, client, path, run},
-    contenders::{Protected, ROUNDS, lock_as_handle, next, session},
+    contenders::{Protected, ROUNDS, lock_as_handle, next, service},
 };
 
 #[test]
@@ -25,8 +25,8 @@ fn one_lock_serves_clients_and_handles_in_turn() {
         for at in 0..MEMBERS {
             let zk = client(&cluster.one(at)).await;
             contenders.spawn(lock_as_client(zk, Arc::clone(&protected)));
-            let session = session(&cluster, at).await;
-            contenders.spawn(lock_as_handle(session, Layout::Curator, Arc::clone(&protected)));
+            let service = service(&cluster, at, Layout::Curator);
+            contenders.spawn(lock_as_handle(service, Arc::clone(&protected)));
         }
         while let Some(ended) = contenders.join_next().await {
             ended.expect("nothing went wrong");
@@ -70,11 +70,13 @@ fn one_election_elects_clients_and_handles_in_turn() {
         // The Raft leader will be killed, so the other candidates connect to the other two members.
         let killed = cluster.leader().await;
         let (stays, stays_too) = ((killed + 1) % MEMBERS, (killed + 2) % MEMBERS);
-        let mut observed = cluster.handle(stays).observe(&election);
-        let mut observe = async || observed.next_async().await.expect("it lives").expect("told");
-        assert_eq!(observe().await.proposal, "client 1");
-        let session = session(&cluster, stays).await;
-        let mut campaign = session.campaign(&election, "handle");
+        let service = service(&cluster, stays, Layout::Curator);
+        let leader = service.follow_leader(&election).await.expect("it is loaded");
+        let await_leader = async |name: &'static str| {
+            while leader.changed().await.expect("it lives") != Some(name.into()) {}
+        };
+        await_leader("client 1").await;
+        let candidate = service.join_election(&election, "handle").await.expect("it has queued");
         let two = client(&cluster.one(stays_too)).await;
         let mut third = tokio::spawn(async move {
             let leads = two.lock(prefix(), b"client 2", anyone()).await.expect("it leads");
@@ -86,25 +88,21 @@ fn one_election_elects_clients_and_handles_in_turn() {
         }
         cluster.kill(killed);
         cluster.leader().await;
-        assert!(campaign.try_take().is_none() && !third.is_finished(), "the first one leads on");
+        assert!(!candidate.is_leader() && !third.is_finished(), "the first one leads on");
         // The first client must be connected again before it can release its leadership.
         while one.sync("/").await.is_err() {
             tokio::task::yield_now().await;
         }
         drop(leads);
-        let guard = campaign.await.expect("it leads");
-        let mut leadership = observe().await;
-        while leadership.proposal != "handle" {
-            leadership = observe().await;
-        }
-        assert_eq!(leadership.token, guard.token());
+        let term = candidate.elected().await.expect("it leads");
+        await_leader("handle").await;
         assert!(!third.is_finished(), "one at a time");
         // The handle's session ends, and with it its leadership.
-        session.close().await.expect("closed");
+        service.close().await.expect("closed");
         let last = (&mut third).await.expect("it leads");
         let (data, stat) = last.client().get_data(last.lock_path()).await.expect("read");
         assert_eq!(data, b"client 2");
-        assert!(stat.czxid as u64 > guard.token().as_u64(), "a newer leader has a larger token");
+        assert!(stat.czxid as u64 > term.token().as_u64(), "a newer leader has a larger token");
     });
 }
 

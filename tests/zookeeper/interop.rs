@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     cluster::{Cluster, MEMBERS, PERSISTENT, client, path, run},
-    contenders::{Protected, ROUNDS, lock_as_handle, session},
+    contenders::{Protected, ROUNDS, lock_as_handle, service},
 };
 
 /// One handle uses Curator's layout, which kazoo's lock respects because `contend.py` gives it
@@ -64,8 +64,7 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
         let mut others = [(); 2].map(|()| spawn(&["lock", "/locks/one", "/count", &rounds]));
         let mut contenders = JoinSet::new();
         for (at, layout) in layouts.into_iter().enumerate() {
-            let session = session(&cluster, at).await;
-            contenders.spawn(lock_as_handle(session, layout, Arc::clone(&protected)));
+            contenders.spawn(lock_as_handle(service(&cluster, at, layout), Arc::clone(&protected)));
         }
         while let Some(ended) = contenders.join_next().await {
             ended.expect("nothing went wrong");
@@ -77,8 +76,8 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
         assert_eq!(String::from_utf8_lossy(&count), expected, "no step was lost or done twice");
 
         let election = path("/app/leader");
-        let (first, last) = (session(&cluster, 0).await, session(&cluster, 1).await);
-        let leads = first.campaign_with(layouts[0], &election, "first").await.expect("it leads");
+        let [first, last] = [0, 1].map(|at| service(&cluster, at, layouts[0]));
+        let leads = first.join_election(&election, "first").await.expect("it leads");
         // The program queues between `first` and `last`, and leads until `/enough` exists.
         let mut other = spawn(&["elect", "/app/leader", "/enough"]);
         // The server of this client may not have applied the creation of the election yet.
@@ -86,13 +85,13 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
         while zk.list_children("/app/leader").await.expect("listed").len() < 2 {
             tokio::task::yield_now().await;
         }
-        let mut campaign = last.campaign_with(layouts[0], &election, "last");
-        let mut observed = cluster.handle(2).observe(&election);
+        let candidate = last.join_election(&election, "last").await.expect("it has queued");
+        let leader = last.follow_leader(&election).await.expect("it is loaded");
         leads.resign().await.expect("resigned");
-        while observed.next_async().await.expect("it lives").expect("told").proposal != name {}
-        assert!(campaign.try_take().is_none(), "{name} came first");
+        while leader.changed().await.expect("it lives").is_none_or(|value| value != name) {}
+        assert!(!candidate.is_leader(), "{name} came first");
         zk.create("/enough", b"", &PERSISTENT).await.expect("created");
-        drop(campaign.await.expect("it leads"));
+        drop(candidate.elected().await.expect("it leads"));
         assert!(other.wait().expect("it ends").success());
     });
 }

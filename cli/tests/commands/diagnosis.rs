@@ -11,7 +11,7 @@ use fixtures::cluster::Founders;
 use quorate::{
     Client, Consistency, Path, Service,
     internal::operating::RecentFailure,
-    service::{FailurePolicy, Layout},
+    service::FailurePolicy,
     tree::{CreateMode, Quota, Rights},
 };
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
     let cluster = Operated::start();
     // A bare session publishes no record, so the test can write one in its name.
     let session = cluster.member.client().open_session(wait::NEVER).wait().unwrap();
-    let _guard = session.lock_with(Layout::Curator, &path("/lock"), "").wait().unwrap();
+    cluster.contend(&session, "/lock/c-lock-", "");
     let holder = || cluster.json(&["jobs"])[0]["holders"][0].clone();
     cluster.member.put("/quorate/sessions", "").wait().unwrap();
     let record = path(&format!("/quorate/sessions/{}", session.id()));

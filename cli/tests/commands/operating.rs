@@ -64,6 +64,14 @@ impl Operated {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).expect("one entry");
         self.member.client().set_acl(&path(text), acl, None).wait().expect("it is open");
     }
+
+    /// Joins a queue as a client of another library does, with a znode that begins with `prefix`.
+    pub(crate) fn contend(&self, session: &quorate::Session, prefix: &str, data: &'static str) {
+        let (queue, _) = prefix.rsplit_once('/').expect("it is absolute");
+        self.member.create(queue, "").wait().expect("it is open");
+        let prefix = Path::sequential_prefix(prefix).expect("it is valid");
+        session.create_sequential(prefix, data, CreateMode::Ephemeral).wait().expect("it is open");
+    }
 }
 
 pub(crate) fn path(text: &str) -> Path {
@@ -129,10 +137,7 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
     let client = cluster.member.client();
     let session = client.open_session(Duration::from_secs(4)).wait().expect("there is room");
     // The holder's data has a terminal escape sequence, which the table must show escaped.
-    let _guard = session
-        .lock_with(Layout::Curator, &path("/lock"), "old \u{1b}[2J")
-        .wait()
-        .expect("it is free");
+    cluster.contend(&session, "/lock/c-lock-", "old \u{1b}[2J");
     // A record counts only if its own session has created it.
     let forger = client.open_session(wait::NEVER).wait().expect("there is room");
     cluster.member.put("/quorate/sessions", "").wait().expect("it is open");
@@ -169,7 +174,7 @@ fn a_schedule_with_an_unnamed_candidate_takes_commands_and_acls_hide_jobs() {
         cluster.json(&["jobs"]).first().is_some_and(|job| job["holders"][0]["name"].is_string())
     });
     let session = cluster.member.client().open_session(wait::NEVER).wait().expect("there is room");
-    let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler v6-1-2");
+    cluster.contend(&session, "/hidden/job/leader/c-latch-", "quorate:scheduler v6-1-2");
     wait::until("the candidate", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
     assert_eq!(cluster.json(&["schedule", "resume", "/hidden/job"])[0]["changed"], false);
     assert_eq!(cluster.json(&["schedule", "pause", "/hidden/job"])[0]["changed"], true);

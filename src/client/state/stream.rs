@@ -76,14 +76,6 @@ impl<T> Stream<T> {
         self.change(|state| state.items.push_back(item));
     }
 
-    /// Replaces any unread items.
-    pub(crate) fn replace(&self, item: T) {
-        self.change(|state| {
-            state.items.clear();
-            state.items.push_back(item);
-        });
-    }
-
     /// Ends the stream with an error, which the reader gets after the buffered items. Only the
     /// first end counts.
     pub(crate) fn end(&self, why: Error) {

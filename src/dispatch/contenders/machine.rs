@@ -1,14 +1,11 @@
 //! The kinds of state machine that a [`Runner`](super::Runner) can drive, and the requests in which
 //! they differ.
 
-use std::sync::Arc;
-
 use super::{WAITER_PROGRESS_TICKS, WATCH_CREDIT, contention::Contention};
 use crate::{
-    client::state::stream::Stream,
     id::{SessionId, Zxid},
     op::{EventKind, Filter, Identities},
-    recipes::{Action, Leadership, Observer, contender::Contender, queue::SharedQueue},
+    recipes::{Action, contender::Contender, queue::SharedQueue},
     request::{Caller, Watch},
 };
 
@@ -17,9 +14,6 @@ use crate::{
 pub(super) enum Machine {
     /// A contender that a call waits for, or that holds its lock.
     Contender(Box<Contention>),
-    /// An observer of an election, with the identities of its client and the stream on which it
-    /// reports the leader.
-    Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
     /// A *shared queue*: the copy of a queue from which several contenders get their positions,
     /// with their identities.
     Queue(Box<SharedQueue>, Identities),
@@ -49,7 +43,6 @@ impl Machine {
                 let progress_ticks = if is_remote { WAITER_PROGRESS_TICKS } else { None };
                 Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
             }
-            Self::Observer(..) => watch,
             // A shared queue whose watch waited for credit would fall behind, and hold up all its
             // contenders.
             Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
@@ -60,7 +53,6 @@ impl Machine {
     pub(super) fn action(&mut self) -> Option<Action> {
         match self {
             Self::Contender(contention) => contention.contender.action(),
-            Self::Observer(observer, ..) => observer.action(),
             Self::Queue(queue, _) => queue.action(),
             Self::Orphan(contender, _) => contender.action(),
         }
@@ -83,9 +75,7 @@ impl Machine {
             // Use the session, so that a read is ordered after its earlier writes.
             Self::Contender(contention) => Caller::Session(contention.session.id()),
             Self::Orphan(_, session) => Caller::Session(*session),
-            Self::Observer(_, identities, _) | Self::Queue(_, identities) => {
-                Caller::Plain(identities.clone())
-            }
+            Self::Queue(_, identities) => Caller::Plain(identities.clone()),
         }
     }
 

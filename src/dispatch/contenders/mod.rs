@@ -1,4 +1,4 @@
-//! Runs the contenders for locks and elections, and the observers of elections.
+//! Runs the contenders for locks and elections.
 //!
 //! These are sans-IO state machines of `crate::node::recipes`. A [`Runner`] drives one [`Machine`]: it
 //! feeds the machine responses and events, and performs the machine's actions on the endpoint.
@@ -35,9 +35,7 @@ use self::{
     sweep::Sweep,
 };
 use crate::{
-    client::{
-        Error, NodeGone, Session, completion::Promise, ownership::Ownership, state::stream::Stream,
-    },
+    client::{Error, NodeGone, Session, completion::Promise, ownership::Ownership},
     collections,
     dispatch::{
         ids::RequestKind,
@@ -45,10 +43,8 @@ use crate::{
         sessions::session_over_error,
     },
     id::{SessionId, Zxid},
-    op::{Event, Filter, Identities, List, OpError},
-    recipes::{
-        Action, Failure, Input, Leadership, Observer, contender::Contender, queue::SharedQueue,
-    },
+    op::{Event, Filter, List, OpError},
+    recipes::{Action, Failure, Input, contender::Contender, queue::SharedQueue},
     request::{
         Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
         SubmitError, WatchEnd, WatchId,
@@ -146,17 +142,6 @@ impl Runners {
             skipped_sweeps: 0,
         };
         self.start(id, Machine::Contender(Box::new(contention)));
-    }
-
-    /// Starts observing an election.
-    pub(super) fn observe(
-        &mut self,
-        id: u64,
-        observer: Observer,
-        identities: Identities,
-        stream: Arc<Stream<Leadership>>,
-    ) {
-        self.start(id, Machine::Observer(Box::new(observer), identities, stream));
     }
 
     /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
@@ -442,7 +427,6 @@ impl Runners {
             // A write of the runner may be in flight, so its outcome is unknown.
             let error = gone.error_with_unknown_outcome();
             match runner.machine {
-                Machine::Observer(_, _, stream) => stream.end(error),
                 Machine::Queue(..) | Machine::Orphan(..) => {}
                 Machine::Contender(contention) => {
                     contention.end(&error, Err(error.clone()));
@@ -513,11 +497,6 @@ impl Runners {
             }
             Machine::Queue(queue, _) => queue.handle(input),
             Machine::Orphan(contender, _) => contender.handle(input),
-            Machine::Observer(observer, _, stream) => {
-                if let Some(leadership) = observer.handle(input) {
-                    stream.replace(leadership);
-                }
-            }
         }
         self.dirty.insert(id);
     }
@@ -673,13 +652,6 @@ impl Runner {
             Machine::Queue(queue, _) if queue.has_failed() => RunnerStatus::Over,
             Machine::Orphan(contender, _) if !contender.has_znode() => RunnerStatus::Over,
             Machine::Queue(..) | Machine::Orphan(..) => RunnerStatus::Running,
-            Machine::Observer(observer, _, stream) => match observer.failure() {
-                None => RunnerStatus::Running,
-                Some(error) => {
-                    stream.end(RequestError::Op(error.clone()).into());
-                    RunnerStatus::Over
-                }
-            },
         }
     }
 }
@@ -726,7 +698,7 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
 /// The most requests that contenders have in flight. Under a session's default limits, a burst of
 /// contenders thus leaves room for the application's writes and for closing the session.
 const IN_FLIGHT_MAX: usize = 1024;
-/// The number of events that the watch of a contender or an observer may deliver before it needs
+/// The number of events that the watch of a contender may deliver before it needs
 /// more credit. The dispatcher returns the credit with each delivery, so a small number is enough.
 const WATCH_CREDIT: u32 = 16;
 /// The ticks between two progress notifications for the watch of a remote contender, 30 s by

@@ -97,28 +97,12 @@ impl Runners {
                     self.start(id, Machine::Orphan(Box::new(contender), session));
                 }
             }
-            Machine::Observer(..) => self.end_observer(id, error, endpoint, routes),
             // A shared copy of a queue never tries again: `retry` makes it fail for good, and its
             // contenders then list the queue themselves.
             Machine::Queue(..) => self.feed(id, retry),
             // The orphan's request would be refused again at once, so it waits for the periodic
             // sweep, which comes every few seconds.
             Machine::Orphan(..) => runner.at_next_sweep.push(retry),
-        }
-    }
-
-    /// Ends the runner `id` with `error`, if it is an observer.
-    pub(in crate::dispatch) fn end_observer(
-        &mut self,
-        id: u64,
-        error: Error,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
-    ) {
-        let machine = self.running.get(&id).map(|runner| &runner.machine);
-        if let Some(Machine::Observer(_, _, stream)) = machine {
-            stream.end(error);
-            self.remove(id, endpoint, routes);
         }
     }
 }

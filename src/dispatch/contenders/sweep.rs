@@ -23,8 +23,7 @@ pub(super) struct Sweep {
     next_start: Duration,
     /// The runner id at which the current sweep continues, or `None` between two sweeps.
     cursor: Option<u64>,
-    /// The contenders that wait for a predecessor, the orphans and the observers. Holders need no
-    /// check.
+    /// The contenders that wait for a predecessor, and the orphans. Holders need no check.
     pub(super) runners: BTreeSet<u64>,
 }
 
@@ -33,7 +32,7 @@ impl Sweep {
     pub(super) fn update(&mut self, id: u64, machine: &Machine) {
         let needs_checks = match machine {
             Machine::Contender(contention) => contention.contender.predecessor().is_some(),
-            Machine::Orphan(..) | Machine::Observer(..) => true,
+            Machine::Orphan(..) => true,
             // This is a copy of a queue that contenders share. If it misses a deletion, the check
             // of a waiter corrects it, in `watched_znode_read`.
             Machine::Queue(..) => false,
@@ -80,11 +79,6 @@ impl Runners {
                     contender.leave();
                     self.dirty.insert(id);
                 }
-                Machine::Observer(_, identities, _) => {
-                    // An observer watches one znode at a time, and none while it is reading.
-                    let Some(watch) = runner.watches.first() else { continue };
-                    read_watched(id, watch, identities, endpoint, routes);
-                }
                 Machine::Queue(..) => continue,
             }
             requests += 1;
@@ -95,7 +89,7 @@ impl Runners {
     /// `watch` has changed without an event.
     pub(super) fn watched_znode_read(&mut self, id: u64, watch: WatchId, output: &Output) {
         // After an error, the next sweep asks again.
-        let Output::Read { zxid, result: Ok(ReadOutcome::Exists(stat)), .. } = output else {
+        let Output::Read { result: Ok(ReadOutcome::Exists(stat)), .. } = output else {
             return;
         };
         let Some(runner) = self.running.get_mut(&id) else { return };
@@ -104,10 +98,6 @@ impl Runners {
             return;
         };
         match &mut runner.machine {
-            Machine::Observer(observer, ..) => {
-                observer.check_watched(*zxid, stat.as_ref());
-                self.dirty.insert(id);
-            }
             Machine::Contender(contention) if stat.is_none() => {
                 // The predecessor is gone. Reporting the watch as ended makes the contender list
                 // its queue again.

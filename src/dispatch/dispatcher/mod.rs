@@ -34,7 +34,7 @@ use crate::{
         sessions::session_over_error,
     },
     op::Txn,
-    recipes::{Observer, contender::Contender},
+    recipes::contender::Contender,
     request::{ClaimStatus, Endpoint, Output, Request, SubmitError, Ticket},
     task::wake,
 };
@@ -142,10 +142,6 @@ impl Dispatcher {
                 self.contend(start, session, ownership, promise)
             }
             Call::Release { id, promise } => self.runners.release(id, promise, self.now),
-            Call::Observe { id, who: identities, path, cell } => {
-                self.runners.observe(id, Observer::new(path), identities, cell);
-            }
-            Call::Unobserve(id) => self.runners.remove(id, endpoint, &mut self.routes),
             // The other calls need a member in this process. A member's host handles them itself,
             // so only a remote client gets here.
             call => call.fail(Error::from(NO_MEMBER).into()),

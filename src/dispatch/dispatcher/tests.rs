@@ -19,9 +19,8 @@ use parking_lot::Mutex;
 use super::{Dispatcher, Entropy};
 use crate::{
     client::{
-        Client, Error, Lease, LeaseState, LockGuard, NodeGone, Session, Shared, Written,
+        Acquire, Client, Error, Lease, LeaseState, NodeGone, Position, Session, Shared, Written,
         mailbox::{Calls, Mailbox},
-        recipe::Acquire,
         state::{
             followed::{FollowedCell, Freshness, Scope},
             writes::{Outlet, QueuedWrite, WriteQueue},
@@ -171,7 +170,7 @@ impl Host {
     }
 
     /// Makes a contender the first in its queue. Returns the number of its unchecked claim too.
-    fn contend(&mut self, session: &Session) -> (Acquire<LockGuard>, u64) {
+    fn contend(&mut self, session: &Session) -> (Acquire, u64) {
         let acquire = session.lock(&path("/lock"));
         let create = self.sent().pop().unwrap();
         let ClientPayload::Request(Request::SessionTxn { txn, .. }) = create.what else {
@@ -194,7 +193,7 @@ impl Host {
     }
 
     /// Returns a lock that is held, and the number of its claim.
-    fn lock(&mut self, session: &Session) -> (LockGuard, u64) {
+    fn lock(&mut self, session: &Session) -> (Position, u64) {
         let (mut acquire, claim) = self.contend(session);
         self.tell(claim, PRESENT);
         (acquire.try_take().unwrap().unwrap(), claim)

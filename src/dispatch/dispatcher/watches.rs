@@ -193,16 +193,7 @@ impl Dispatcher {
             // A one-time watch that has delivered its event ends without an error.
             Some(WatchOwner::Handle(stream, _)) if cause == WatchEnd::Fired => stream.finish(),
             Some(WatchOwner::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
-            Some(WatchOwner::Runner(id)) => {
-                self.runners.watch_ended(id, watch, cause);
-                // The cluster has lost changes that an observer may have reported, so the observer
-                // ends with an error that tells the application. A contender ends with its session
-                // instead.
-                if cause == WatchEnd::RolledBack {
-                    let error = Error::WatchEnded(cause);
-                    self.runners.end_observer(id, error, endpoint, &mut self.routes);
-                }
-            }
+            Some(WatchOwner::Runner(id)) => self.runners.watch_ended(id, watch, cause),
             Some(WatchOwner::Follower(group)) => {
                 self.follows.watch_ended(group, endpoint, &mut self.routes);
             }

@@ -384,30 +384,27 @@ fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
 }
 
 #[test]
-fn an_election_is_observed_through_a_proclamation_and_a_succession() {
+fn a_leader_is_followed_through_a_new_value_and_a_succession() {
     let mut testbed = Testbed::new();
     let at = path("/app/leader");
     let (one, two) = (testbed.session(1), testbed.session(2));
-    let mut seen = testbed.client(3).observe(&at);
     let mut first = one.campaign(&at, "one");
     let first = testbed.until("a leader", |_| first.try_take()).expect("alone");
-    // Returns the next change of the leader or of its data, the *proposal*, if there is one
-    // already.
-    let now = |it: &mut crate::client::Observation| it.next_timeout(Duration::ZERO);
-    let told = testbed.until("it is seen", |_| now(&mut seen));
-    assert_eq!(told.expect("open").proposal, "one");
-    testbed.wait(first.proclaim("one again")).expect("it leads");
-    let told = testbed.until("the new proposal", |_| now(&mut seen));
-    assert_eq!(told.expect("open").proposal, "one again");
+    let following = crate::Service::new(testbed.client(3)).follow_leader(&at);
+    let seen = testbed.wait(following).expect("it is loaded");
+    let await_value = |testbed: &mut Testbed, value: &'static str| {
+        testbed.until(value, |_| (seen.latest() == Some(value.into())).then_some(()));
+    };
+    await_value(&mut testbed, "one");
+    let set = Op::Set { path: first.fence().path, data: "one again".into(), version: None };
+    testbed.wait(first.txn(set.into())).expect("it leads");
+    await_value(&mut testbed, "one again");
     let mut second = two.campaign(&at, "two");
     testbed.run(Duration::from_millis(200));
-    assert!(now(&mut seen).is_none(), "a candidate is no news");
-    testbed.wait(first.resign()).expect("resigned");
-    let second = testbed.until("a successor", |_| second.try_take());
-    let second = second.expect("it is next");
-    let told = testbed.until("it is seen", |_| now(&mut seen)).expect("open");
-    assert_eq!(told.proposal, "two");
-    assert_eq!(told.token, second.token());
+    assert_eq!(seen.latest(), Some("one again".into()), "a candidate does not lead");
+    testbed.wait(first.release()).expect("resigned");
+    let _second = testbed.until("a successor", |_| second.try_take()).expect("it is next");
+    await_value(&mut testbed, "two");
 }
 
 /// Only reading the refusal itself may resume a session's writes. If reading a withheld write did
@@ -534,7 +531,9 @@ fn everything_that_waits_ends_with_the_host() {
     let session = testbed.session(away);
     let armed = client.watch(Filter::Node(path("/x")), None);
     let mut watcher = testbed.wait(armed).expect("armed");
-    let mut seen = client.observe(&path("/nobody"));
+    let following = crate::Service::new(client.clone()).follow_leader("/nobody");
+    let mut seen = testbed.wait(following).expect("it is loaded");
+    assert_eq!(seen.next_timeout(Duration::ZERO), Some(Ok(None)));
     testbed.board.isolate(id(away));
     testbed.step();
     let write = client.set(&path("/x"), "", None);

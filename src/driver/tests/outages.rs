@@ -9,7 +9,7 @@ const LONG: Duration = Duration::from_secs(30);
 const CALL: Duration = Duration::from_secs(2);
 
 /// Opens a session on member `n`, which takes the lock `/l`.
-fn locked(testbed: &mut Testbed, n: u64) -> (Session, crate::client::LockGuard) {
+fn locked(testbed: &mut Testbed, n: u64) -> (Session, crate::client::Position) {
     let opening = testbed.client(n).open_session(LONG);
     let session = testbed.wait(opening).expect("the cluster is whole");
     let mut lock = session.lock(&path("/l"));

@@ -133,26 +133,3 @@ fn an_observer_finds_the_leader_whatever_changes_between_two_pages() {
         }
     }
 }
-
-/// The host periodically reads the watched znode, in case an ACL hides its events. If each such
-/// check restarted the listing, one that takes longer than their interval would never finish.
-#[test]
-#[cfg(feature = "driver")]
-fn a_check_of_the_watched_znode_does_not_restart_a_listing() {
-    let mut election = BusyElection::new();
-    election.toggle("/e/a-latch-");
-    election.toggle("/e/y-latch-");
-    election.settle();
-    let former = election.leader();
-    election.toggle("/e/a-latch-");
-
-    let mut requests = 0;
-    while election.observer.leadership().map(|leadership| leadership.token) == former {
-        // `None` reports that the former leader's znode is gone.
-        election.observer.check_watched(Zxid::new(election.model.zxid), None);
-        election.step();
-        requests += 1;
-        assert!(requests < 30, "the observer lists the election again and again");
-    }
-    election.settle();
-}

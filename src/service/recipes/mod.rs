@@ -27,7 +27,7 @@ mod barrier;
 mod definition;
 mod timeout;
 
-use std::{convert::identity, pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -67,8 +67,8 @@ use super::{
 };
 use crate::{
     client::{
-        Acquire, Completion, Error, Session, call::Start, completion::Promise,
-        ownership::Ownership, recipe::Held,
+        Acquire, Completion, Error, Position, Session, call::Start, completion::Promise,
+        ownership::Ownership,
     },
     op::{CreateMode, Op, Outcome, Txn},
     path::Path,
@@ -246,9 +246,9 @@ impl ClaimRequest {
 pub(super) struct RecipeClaim {
     /// The znode whose existence guards the holder's writes, and whose czxid is its fencing token.
     /// It is deleted last.
-    fence: Held,
+    fence: Position,
     /// The further znodes of the same transaction, such as a job's other semaphore permits.
-    others: Vec<Held>,
+    others: Vec<Position>,
     /// Counts the call in the metric of holders.
     holder: Option<Counted>,
 }
@@ -266,7 +266,7 @@ impl RecipeClaim {
                 // Only an ephemeral znode has an owner.
                 Outcome::Created { path, stat } if stat.owner.is_some() => {
                     let znode = OwnZnode { path: path.clone(), token: stat.czxid };
-                    adopting.push(session.contend(Start::Adopt(znode), identity));
+                    adopting.push(session.contend(Start::Adopt(znode)));
                 }
                 _ => {}
             }
@@ -298,12 +298,12 @@ impl RecipeClaim {
     pub(super) fn release(self, promise: Promise<()>) {
         drop(self.holder);
         drop(self.others);
-        self.fence.release(promise);
+        self.fence.release_to(promise);
     }
 }
 
-impl From<Held> for RecipeClaim {
-    fn from(fence: Held) -> Self {
+impl From<Position> for RecipeClaim {
+    fn from(fence: Position) -> Self {
         Self { fence, others: Vec::new(), holder: None }
     }
 }
@@ -380,11 +380,10 @@ impl ClaimAttempt {
     }
 
     /// Joins the queue at `path` as a contender. The result completes when that holds the lock.
-    fn join(&self, role: ContenderRole, path: &Path) -> Acquire<Held> {
+    fn join(&self, role: ContenderRole, path: &Path) -> Acquire {
         let layout = self.service.layout;
         let start = Start::Join { layout, role, path: path.clone(), data: self.data.clone() };
-        // `identity` leaves the `Held` as it is, where other callers wrap it in a public handle.
-        self.session.contend(start, identity)
+        self.session.contend(start)
     }
 
     /// Returns a name that no other call in the cluster gets: the session's id, and then a number

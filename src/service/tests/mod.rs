@@ -49,7 +49,7 @@ use super::*;
 use crate::{
     client::state::snapshot::Snapshot,
     client::{
-        LeaseState, LockGuard,
+        LeaseState, Position,
         state::{
             feed::Feed,
             followed::{FollowedCell, Freshness, Scope},
@@ -264,7 +264,7 @@ fn a_paused_machine_suspends_its_leases() {
     testbed.leader();
     let session = testbed.session(1);
     let mut lock = session.lock(&"/lock".parse().expect("valid"));
-    let lock: LockGuard = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
+    let lock: Position = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
     assert!(matches!(lock.state(), crate::recipes::State::Held { .. }));
     *paused.lock().expect("nobody panics") = LONG;
     assert!(matches!(lock.state(), crate::recipes::State::Suspended { .. }));

@@ -12,7 +12,7 @@ use std::{
 
 use super::{path, remote::RemoteClient};
 use crate::{
-    client::{Acquire, Error, LockGuard, Session},
+    client::{Acquire, Error, Session},
     op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
     path::Path,
     remote::ServerPayload,
@@ -26,7 +26,7 @@ fn open_session(world: &mut RemoteClient, member: u64) -> Session {
 }
 
 /// Joins the queue of `/lock`, and waits until the contender knows how many are ahead.
-fn enqueue(world: &mut RemoteClient, session: &Session) -> Acquire<LockGuard> {
+fn enqueue(world: &mut RemoteClient, session: &Session) -> Acquire {
     let acquire = session.lock(&path("/lock"));
     world.until("its position is known", |_| acquire.ahead());
     acquire

@@ -26,7 +26,7 @@ enum Fate {
     Fails,
 }
 
-/// The fates of a write, a lock and an observer.
+/// The fates of a write, a lock and a follower.
 type Fates = [Fate; 3];
 
 const WAIT: Fates = [Fate::Waits; 3];
@@ -117,7 +117,7 @@ fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
     }
 }
 
-/// Starts a write, a lock and an observer while all members refuse everything for a while. Returns
+/// Starts a write, a lock and a follower while all members refuse everything for a while. Returns
 /// the error of each, or `None` if it has succeeded.
 fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 3] {
     // The service must have an open session before the refusals begin.
@@ -125,7 +125,7 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
     refuse(world, Some(refusal));
     let mut write = service.put("/value", "");
     let mut lock = pin!(service.with_lock("/lock", |_| ready(())));
-    let mut observation = service.client().observe(&path("/election"));
+    let mut following = service.follow_leader("/election");
     let mut results = [None, None, None];
     let mut steps = 0;
     world.until("the calls end", |world| {
@@ -136,8 +136,7 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
         let [written, locked, observed] = &mut results;
         *written = written.take().or_else(|| write.try_take());
         *locked = locked.take().or_else(|| poll(&mut lock));
-        let mut observe = || observation.next_timeout(Duration::ZERO);
-        *observed = observed.take().or_else(|| Some(observe()?.map(drop)));
+        *observed = observed.take().or_else(|| Some(following.try_take()?.map(drop)));
         results.iter().all(Option::is_some).then_some(())
     });
     refuse(world, None);
@@ -147,11 +146,6 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
 /// Checks the table for `client`. `is_exact` is set for a member's own client, which gets each
 /// refusal unchanged, and not for a remote one, which gets it through the protocol.
 fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
-    // The observer completes only if the election has a leader to report.
-    let leader = world.testbed.client(2).open_session(Duration::from_secs(60));
-    let leader = world.wait(leader).unwrap();
-    let mut campaign = leader.campaign(&path("/election"), "");
-    let _guard = world.until("a leader", |_| campaign.try_take()).unwrap();
     let service = Service::with_ttl(client, Duration::from_secs(60));
     for refusal in refusals() {
         // No node returns this refusal. A remote client gets it in place of those for which the
@@ -195,12 +189,11 @@ fn a_refusal_on_a_remote_client_is_retried_or_reported() {
 }
 
 #[test]
-fn an_observer_that_a_remote_client_cannot_serve_ends() {
+fn a_follower_that_a_remote_client_cannot_serve_ends() {
     let mut world = RemoteClient::new();
     // A remote client has the identities of its connection, and cannot act as any other.
     let client = world.client.with_identities(Identities::superuser());
-    let mut observation = client.observe(&path("/election"));
-    let ended = world.until("the observer ends", |_| observation.next_timeout(Duration::ZERO));
+    let ended = world.wait(Service::new(client).follow_leader("/election"));
     assert!(matches!(ended, Err(Error::Submit(SubmitError::NotHere { .. }))), "{ended:?}");
 }
 

@@ -370,7 +370,9 @@ fn to_wait_for_a_while_in_a_simulation_panics() {
 #[ignore = "slow"]
 #[should_panic(expected = "use `try_take`")]
 fn to_wait_for_news_in_a_simulation_panics() {
-    let cluster = cluster(1, Vec::new());
+    let mut cluster = cluster(1, Vec::new());
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");
-    let _ = client.observe(&path("/nobody")).next();
+    let mut watching = client.watch(crate::op::Filter::Node(path("/nobody")), None);
+    let mut watcher = cluster.run_until(LONG, |_| watching.try_take()).unwrap().unwrap();
+    let _ = watcher.next();
 }

@@ -65,12 +65,10 @@ impl Client {
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use std::time::Duration;
-    /// use quorate::client::Client;
+    /// use quorate::{Client, Service};
     /// let client = Client::connect(["10.0.0.1:7001", "10.0.0.2:7001"]).start()?;
-    /// let session = client.open_session(Duration::from_secs(10)).wait()?;
-    /// let lock = session.lock(&"/locks/report".parse()?).wait()?;
-    /// println!("held, fenced by token {}", lock.token());
+    /// let lock = Service::new(client).lock("/locks/report").acquire().wait()?;
+    /// println!("held, fenced by token {}", lock.term().token());
     /// # Ok(())
     /// # }
     /// ```

@@ -158,15 +158,15 @@ fn a_session_whose_host_is_gone_says_so_in_every_way() {
     let handles = clients.map(|client| {
         let session = world.finish(client.open_session(10 * SECOND)).unwrap();
         let lease = world.finish(session.grant_lease(10 * SECOND)).unwrap();
-        let lock = format!("/lock-{}", session.id()).parse().unwrap();
-        (world.finish(session.lock(&lock)).unwrap(), lease, session)
+        let lock = quorate::Service::new(client).lock(format!("/lock-{}", session.id()));
+        (world.finish(lock.acquire()).unwrap(), lease, session)
     });
     world.servers.remove(&follower);
     world.workers.clear();
     for (guard, lease, session) in handles {
         assert_eq!(session.over(), Some(Detach::NodeEnded));
         assert_eq!([session.state(), lease.state()], [LeaseState::Lost; 2]);
-        assert_eq!(guard.state(), quorate::service::State::Lost);
+        assert_eq!(guard.term().state(), LeaseState::Lost);
         assert_eq!(session.states().last(), Some(LeaseState::Lost));
         let mut write = session.create(&"/a".parse().unwrap(), "", CreateMode::Ephemeral);
         assert!(matches!(write.try_take(), Some(Err(quorate::Error::Closed { .. }))));

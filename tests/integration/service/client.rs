@@ -73,21 +73,18 @@ fn a_session_moves_to_another_member_with_its_leases() {
 }
 
 #[test]
-fn an_observer_sees_each_holder_in_the_layout_of_another_client() {
+fn a_follower_sees_each_holder_in_the_layout_of_another_client() {
     on_member_and_remote(|mut sim| {
-        let client = sim.service(sim.local).client().clone();
-        let at = path("/leader");
-        let session = sim.wait(client.open_session(10 * SECOND)).unwrap();
-        let leader = sim.wait(session.campaign_with(Layout::Kazoo, &at, "first")).unwrap();
-        let mut observation = client.observe(&at);
-        let seen = sim.wait(observation.next_async()).unwrap().unwrap();
-        assert_eq!((seen.token, seen.proposal), (leader.token(), "first".into()));
+        let service = sim.service(sim.local);
+        let kazoo = service.with_layout(Layout::Kazoo);
+        let leader = sim.wait(kazoo.join_election("/leader", "first")).unwrap();
+        let seen = sim.wait(service.follow_leader("/leader")).unwrap();
+        assert_eq!(seen.latest(), Some("first".into()));
 
         sim.wait(leader.resign()).unwrap();
         // In kazoo, an election is a lock.
-        let lock = sim.wait(session.lock_with(Layout::Kazoo, &at, "second")).unwrap();
-        let seen = sim.wait(observation.next_async()).unwrap().unwrap();
-        assert_eq!((seen.token, seen.proposal), (lock.token(), "second".into()));
+        let _lock = sim.wait(kazoo.lock("/leader").data("second").acquire()).unwrap();
+        sim.run_until(|| seen.latest() == Some("second".into()));
     });
 }
 

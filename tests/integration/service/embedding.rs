@@ -15,12 +15,13 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use quorate::{
-    ClusterId, Config, Consistency, NodeId, Now, Zxid,
+    ClusterId, Config, Consistency, NodeId, Now, Service, Zxid,
     client::{Client, LeaseState, Session},
     driver::{Host, Inbox, MemoryNetwork, SystemClock},
     node::recipes::{Action, Election, Failure, Input, Lock},
-    service::{Layout, Service, State, Term},
+    service::{Layout, State, Term},
     tree::List,
 };
 use tempfile::TempDir;
@@ -94,15 +95,15 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
     concurrently(cases.concat(), |(offset, outage)| {
         let mut cluster = TurnedHosts::new(offset);
         // The holder is on host 0, and its successor on host 1.
-        let next_session = cluster.open_session(1, testkit::wait::NEVER);
-        let session = cluster.open_session(0, 3 * SECOND);
-        let mut acquiring = session.lock(&path("/lock"));
-        let guard = cluster.turn_until(0, || acquiring.try_take()).unwrap();
+        let lock =
+            |at: usize, ttl| Service::with_ttl(cluster.hosts[at].client(), ttl).lock("/lock");
+        let (lock, next_lock) = (lock(0, 3 * SECOND), lock(1, testkit::wait::NEVER));
+        let mut acquiring = lock.acquire();
+        let guard = cluster.turn_until(0, || (&mut acquiring).now_or_never()).unwrap();
         // Wait for a renewal, so that the deadline comes from the loop's clock, as given to `turn`.
-        let first_deadline = session.until();
+        let first_state = guard.term().state();
         cluster.turn_until(0, || {
-            let is_held = matches!(guard.state(), State::Held { .. });
-            (is_held && session.until() != first_deadline).then_some(())
+            (guard.term().is_held() && guard.term().state() != first_state).then_some(())
         });
         // The index of the first host that is still turned.
         let first = match outage {
@@ -112,11 +113,10 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
             }
             Outage::NoTurns => 1,
         };
-        let mut acquiring = next_session.lock(&path("/lock"));
-        let next = cluster.turn_until(first, || acquiring.try_take()).unwrap();
-        assert!(matches!(next.state(), State::Held { .. }));
-        assert!(!matches!(guard.state(), State::Held { .. }), "two holders");
-        assert!(!matches!(session.state(), LeaseState::Held { .. }));
+        let mut acquiring = next_lock.acquire();
+        let next = cluster.turn_until(first, || (&mut acquiring).now_or_never()).unwrap();
+        assert!(next.term().is_held());
+        assert!(!guard.term().is_held(), "two holders");
     });
 }
 

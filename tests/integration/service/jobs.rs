@@ -79,8 +79,7 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
         // `NEVER` is a TTL that outlasts the test, so no write fails through an expiry.
         let service = Service::with_ttl(members[0].client().clone(), testkit::wait::NEVER);
         let registration = service.register("/workers", "old").wait().unwrap();
-        let session = service.client().open_session(testkit::wait::NEVER).wait().unwrap();
-        let lock = session.lock(&path("/lock")).wait().unwrap();
+        let lock = service.lock("/lock").acquire().wait().unwrap();
         // Without the other two members, the write can be submitted but not committed.
         members.truncate(1);
         let failure: Box<dyn FnOnce() -> Error> = match call {
@@ -98,7 +97,7 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
                     Op::Create { path: path("/a").into(), data: "".into(), mode, acl: None };
                 // With an `or_else` branch, the fence becomes an extra operation, whose result is
                 // removed before the caller sees it.
-                let written = lock.txn(Txn::all([create]).or_else([]));
+                let written = lock.term().txn(Txn::all([create]).or_else([]));
                 Box::new(|| written.wait().unwrap_err())
             }
         };

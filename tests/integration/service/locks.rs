@@ -149,21 +149,23 @@ fn every_call_ends_in_time_without_a_majority() {
     let mut sim = Sim::new(Access::Member);
     let ttl = 5 * SECOND;
     let client = sim.cluster.client(sim.local).unwrap();
-    let sessions = [(); 6].map(|()| sim.wait(client.open_session(ttl)).unwrap());
-    let lock = sim.wait(sessions[0].lock(&path("/lock"))).unwrap();
-    let leader = sim.wait(sessions[1].campaign(&path("/leader"), "me")).unwrap();
-    let chief = sim.wait(sessions[2].campaign(&path("/chief"), "me")).unwrap();
+    let sessions = [(); 2].map(|()| sim.wait(client.open_session(ttl)).unwrap());
+    let services = [(); 3].map(|()| sim.service_with_ttl(sim.local, ttl));
+    let lock = sim.wait(services[0].lock("/lock").acquire()).unwrap();
+    let leader = sim.wait(services[1].join_election("/leader", "me")).unwrap();
+    let chief = sim.wait(services[2].join_election("/chief", "me")).unwrap();
+    let term = chief.term().unwrap();
     sim.lose_quorum();
     sim.run_for(SECOND);
-    let closing = sessions[4].clone();
+    let closing = sessions[0].clone();
     let path = path("/x");
     let mut calls = [
-        ("LockGuard::release", taken(lock.release())),
-        ("LeaderGuard::resign", taken(leader.resign())),
-        ("LeaderGuard::proclaim", taken(chief.proclaim("still me"))),
+        ("HeldLock::release", taken(lock.release())),
+        ("Candidate::resign", taken(leader.resign())),
+        ("Term::put", taken(term.put(&path, "still me"))),
         ("Session::close", taken(closing.close())),
-        ("Session::create", taken(sessions[5].create(&path, "", CreateMode::Persistent))),
-        ("Session::grant_lease", taken(sessions[5].grant_lease(ttl))),
+        ("Session::create", taken(sessions[1].create(&path, "", CreateMode::Persistent))),
+        ("Session::grant_lease", taken(sessions[1].grant_lease(ttl))),
         ("Client::set", taken(client.set(&path, "", None))),
         ("Client::open_session", taken(client.open_session(ttl))),
     ];

@@ -341,7 +341,7 @@ fn a_second_close_reports_the_failure_of_the_first() {
     });
 }
 
-/// Locals are dropped in reverse order: the guard, the session, and then the member.
+/// Locals are dropped in reverse order: the candidate, the service, and then the member.
 #[test]
 fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
     for leads_raft in [true, false] {
@@ -352,24 +352,23 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
             let leader = members[0].client().status().wait().unwrap().leader;
             leader.map(|id| usize::try_from(id.as_u64()).unwrap() - 1)
         };
-        let standby = members[0].client().open_session(LONG_TTL).wait().unwrap();
+        let standby = Service::with_ttl(members[0].client().clone(), LONG_TTL);
         // The standby's member stays, so it must not be the Raft leader that one case drops.
         let leader = testkit::wait::until_some("another member leads", || {
             let _ = members[0].client().transfer_leader(NodeId::new(2).unwrap()).wait();
             leader().filter(|at| *at != 0)
         });
-        let election = "/app/leader".parse().unwrap();
         let next = {
             // The first leader of the election runs on the Raft leader or on the third member. The
             // standby has index 0, so the third member has the index `3 - leader`.
             let member = members.remove(if leads_raft { leader } else { 3 - leader });
-            let session = member.client().open_session(LONG_TTL).wait().unwrap();
-            let _leader = session.campaign(&election, "first").wait().unwrap();
-            let next = standby.campaign(&election, "second");
-            wait_until(|| next.ahead() == Some(1));
+            let service = Service::with_ttl(member.client().clone(), LONG_TTL);
+            let first = service.join_election("/app/leader", "first").wait().unwrap();
+            let next = standby.join_election("/app/leader", "second").wait().unwrap();
+            assert!(first.is_leader() && !next.is_leader());
             next
         };
-        let next = next.wait_timeout(DEADLINE).unwrap();
-        assert!(next.is_some(), "it waits for the TTL; led raft: {leads_raft}");
+        // The TTL is longer than this waits.
+        wait_until(|| next.is_leader());
     }
 }

@@ -24,8 +24,9 @@ use std::{
 
 use quorate::{
     ClusterId, Config, NodeId,
-    client::{self, Client, Completion, LockGuard, Session},
+    client::{self, Client, Completion, Session},
     driver::{Driver, Host, Inbox},
+    service::{HeldLock, Service},
     tcp::{TcpTransport, parse_peers},
 };
 use worker_pool::WorkerPool;
@@ -89,8 +90,10 @@ struct Console {
     /// The request for a session, while it is in flight.
     opening: Option<Completion<Session>>,
     session: Option<Session>,
+    /// Takes the locks, in a session of its own.
+    service: Service,
     /// The locks that are held, by their paths.
-    locks: Arc<Mutex<BTreeMap<String, LockGuard>>>,
+    locks: Arc<Mutex<BTreeMap<String, HeldLock>>>,
     workers: WorkerPool,
 }
 
@@ -98,7 +101,8 @@ impl Console {
     fn new(client: Client) -> Self {
         let opening = Some(client.open_session(TTL));
         let workers = WorkerPool::new();
-        Self { client, opening, session: None, locks: Arc::default(), workers }
+        let service = Service::with_ttl(client.clone(), TTL);
+        Self { client, opening, session: None, service, locks: Arc::default(), workers }
     }
 
     /// Handles one line of input. Returns `false` if the console should exit.

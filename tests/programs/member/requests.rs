@@ -46,8 +46,12 @@ impl Console {
             // write applies only while the lock that was acquired here is still held.
             ["fenced", path, _, lock] => {
                 let op = Op::Set { path: path.parse()?, data: data.into(), version: None };
-                let fence =
-                    self.locks.lock().map_err(|_| "poisoned")?.get(lock).map(|it| it.fence());
+                let fence = self
+                    .locks
+                    .lock()
+                    .map_err(|_| "poisoned")?
+                    .get(lock)
+                    .map(|it| it.term().fence());
                 let fence = fence.ok_or("the lock is not held here")?;
                 written(self.client.txn(Txn::new(op).guard(fence)))
             }
@@ -61,11 +65,11 @@ impl Console {
             ["ls", path] => list(self.session()?.clone(), List::of(path.parse()?)),
             ["watch", path] => watch(&self.client, path.parse()?, id.to_owned()),
             ["lock", path] => {
-                let turn = self.session()?.lock(&path.parse()?);
+                let turn = self.service.lock(path).acquire();
                 let (locks, path) = (Arc::clone(&self.locks), path.to_owned());
                 Box::new(move || {
                     let guard = turn.wait()?;
-                    let token = guard.token();
+                    let token = guard.term().token();
                     locks.lock().map_err(|_| "poisoned")?.insert(path, guard);
                     Ok(format!("token={token}"))
                 })

@@ -11,7 +11,7 @@ use crossbeam_channel::Receiver;
 
 use super::run::Run;
 use crate::{
-    client::LockGuard,
+    client::Position,
     member::RescueError,
     path::Path,
     recipes::State,
@@ -299,7 +299,7 @@ impl Run {
 
     /// Takes a lock in a session of 20 s. That is longer than the instances' own TTL of 4 s, so a
     /// rescue that waited only for the latter would start while the lock is held.
-    fn lock(&mut self, at: usize) -> Result<LockGuard, String> {
+    fn lock(&mut self, at: usize) -> Result<Position, String> {
         let mut session = self.world.client(at)?.open_session(Duration::from_secs(20));
         let session = self.wait("a session opens", |_| session.try_take())?;
         let path = Path::new("/lock").expect("a valid path");

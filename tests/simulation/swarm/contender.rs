@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::{
-    client::{Acquire, Completion, LeaderGuard, LockGuard, Session, Written},
+    client::{Acquire, Completion, Position, Session, Written},
     id::Zxid,
     op::{Guard, Op, Outcome, Txn},
     path::Path,
@@ -46,25 +46,9 @@ pub(super) struct Contender {
 #[derive(Debug)]
 enum Stage {
     Idle { until: Duration },
-    LockWanted(Acquire<LockGuard>),
-    LeaderWanted(Acquire<LeaderGuard>),
-    Holds(Held, Duration),
+    Wanted(Acquire),
+    Holds(Position, Duration),
     Leaves(Completion<()>),
-}
-
-#[derive(Debug)]
-enum Held {
-    Lock(LockGuard),
-    Leader(LeaderGuard),
-}
-
-impl Held {
-    fn state(&self) -> State {
-        match self {
-            Self::Lock(guard) => guard.state(),
-            Self::Leader(guard) => guard.state(),
-        }
-    }
 }
 
 impl Contender {
@@ -88,8 +72,8 @@ impl Contender {
     /// contender must come to rest, so a holder waits for "its leave", the release.
     pub(super) fn awaited(&self) -> Option<&'static str> {
         match self.stage {
-            Stage::LockWanted(_) => Some("a lock"),
-            Stage::LeaderWanted(_) => Some("a leadership"),
+            Stage::Wanted(_) if self.resource.election => Some("a leadership"),
+            Stage::Wanted(_) => Some("a lock"),
             Stage::Holds(..) | Stage::Leaves(_) => Some("its leave"),
             Stage::Idle { .. } if self.writes.is_empty() => None,
             Stage::Idle { .. } => Some("a write under a lock"),
@@ -126,20 +110,15 @@ impl Contender {
         self.stage = match stage {
             Stage::Idle { until } if at.now >= until => match session {
                 Some(session) if self.resource.election => {
-                    Stage::LeaderWanted(session.campaign(&path(), self.name.clone()))
+                    Stage::Wanted(session.campaign(&path(), self.name.clone()))
                 }
-                Some(session) => Stage::LockWanted(session.lock(&path())),
+                Some(session) => Stage::Wanted(session.lock(&path())),
                 None => Stage::Idle { until },
             },
-            Stage::LockWanted(mut wanted) => match wanted.try_take() {
-                Some(Ok(guard)) => Stage::Holds(Held::Lock(guard), leave_at(at)),
+            Stage::Wanted(mut wanted) => match wanted.try_take() {
+                Some(Ok(guard)) => Stage::Holds(guard, leave_at(at)),
                 Some(Err(_)) => idle(at),
-                None => Stage::LockWanted(wanted),
-            },
-            Stage::LeaderWanted(mut wanted) => match wanted.try_take() {
-                Some(Ok(guard)) => Stage::Holds(Held::Leader(guard), leave_at(at)),
-                Some(Err(_)) => idle(at),
-                None => Stage::LeaderWanted(wanted),
+                None => Stage::Wanted(wanted),
             },
             Stage::Holds(held, until) => self.hold(held, until, session, at),
             Stage::Leaves(mut left) => match left.try_take() {
@@ -155,7 +134,7 @@ impl Contender {
     /// stage.
     fn hold(
         &mut self,
-        held: Held,
+        held: Position,
         until: Duration,
         session: Option<&Session>,
         at: &mut Instance<'_>,
@@ -166,10 +145,7 @@ impl Contender {
             // A write at 2% of the polls, with at most four in flight.
             if self.writes.len() < 4 && at.rng.chance(20_000) {
                 let txn = self.write(token);
-                let write = match &held {
-                    Held::Lock(guard) => guard.txn(txn),
-                    Held::Leader(guard) => guard.txn(txn),
-                };
+                let write = held.txn(txn);
                 self.writes.push((token, write));
             }
             // Write once with the token of the previous hold, which must be rejected.
@@ -179,22 +155,17 @@ impl Contender {
             }
             // The hold ends below, so its token becomes the stale one for the next hold.
             if at.now >= until {
-                let fence = match &held {
-                    Held::Lock(guard) => guard.fence(),
-                    Held::Leader(guard) => guard.fence(),
-                };
-                self.stale = Some((token, fence));
+                self.stale = Some((token, held.fence()));
             }
         }
         if !gone && at.now < until {
             return Stage::Holds(held, until);
         }
-        match held {
-            // In 30% of the cases, the guard is only dropped, which must release the resource too.
-            _ if gone || at.rng.chance(300_000) => Stage::Idle { until: at.now },
-            Held::Lock(guard) => Stage::Leaves(guard.release()),
-            Held::Leader(guard) => Stage::Leaves(guard.resign()),
+        // In 30% of the cases, the position is only dropped, which must release the resource too.
+        if gone || at.rng.chance(300_000) {
+            return Stage::Idle { until: at.now };
         }
+        Stage::Leaves(held.release())
     }
 
     fn write(&self, token: Zxid) -> Txn {

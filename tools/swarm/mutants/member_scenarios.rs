@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate::{
-    Error, NodeId, Path,
+    Error, NodeId, Path, Service,
     internal::operating::{Eviction, evict},
     options::Limits,
-    service::State,
     sim::{Builder, Cluster, Violation},
     tree::{CreateMode, List, Op, Txn},
 };
@@ -62,41 +62,44 @@ pub(super) fn end_session_with_unanswered_write(seed: u64) -> Result<(), Violati
 pub(super) fn evict_isolated_holder(seed: u64) -> Result<(), Violation> {
     let (mut cluster, [leader, holder, successor]) = start(Cluster::builder().seed(seed))?;
     let lock = path("/lock");
-    let mut opening = cluster.client(holder).expect("no member crashes").open_session(TTL);
-    let holder_session = succeed(&mut cluster, "opening a session", || opening.try_take())?;
-    let mut locking = holder_session.lock(&lock);
-    let guard = succeed(&mut cluster, "locking", || locking.try_take())?;
+    let [mut locking, mut waiting] = [holder, successor].map(|node| {
+        let client = cluster.client(node).expect("no member crashes");
+        Service::with_ttl(client, TTL).lock(&lock).acquire()
+    });
+    let guard = succeed(&mut cluster, "locking", || (&mut locking).now_or_never())?;
+    let term = guard.term();
 
     // The holder's claim is the only child until the successor joins the queue.
     let claim = cluster.run_until(WAIT_MAX, |cluster| {
         let page = cluster.view(leader)?.list(&List::of(lock.clone())).ok()?;
         page.children.first()?.path(&lock).ok()
     })?;
-    let mut opening = cluster.client(successor).expect("no member crashes").open_session(TTL);
-    let successor_session = succeed(&mut cluster, "opening a session", || opening.try_take())?;
-    let mut waiting = successor_session.lock(&lock);
-    cluster.run_until(WAIT_MAX, |_| waiting.ahead())?;
+    cluster.run_until(WAIT_MAX, |cluster| {
+        assert!((&mut waiting).now_or_never().is_none(), "the lock is held");
+        (cluster.view(successor)?.stat(&lock).ok()??.children == 2).then_some(())
+    })?;
 
     // A holder that saw the deletion of its claim would give up the lock at once.
     cluster.cut(holder, leader);
     cluster.cut(holder, successor);
     let evictor = cluster.client(leader).expect("no member crashes");
-    let evictions = vec![Eviction::Place(claim.clone(), guard.token())];
-    let mut eviction = evict(&evictor, evictions, holder_session.ttl());
+    let evictions = vec![Eviction::Place(claim.clone(), term.token())];
+    let mut eviction = evict(&evictor, evictions, term.ttl());
     cluster.run_until(WAIT_MAX, |cluster| {
         cluster.view(leader)?.stat(&claim).ok()?.is_none().then_some(())
     })?;
-    if !matches!(guard.state(), State::Held { .. }) {
+    if !term.is_held() {
         return Err(cluster.violation(SETUP, "the holder gave up the lock before its eviction"));
     }
 
-    let next_guard = succeed(&mut cluster, "locking after the eviction", || waiting.try_take())?;
-    if matches!(guard.state(), State::Held { .. }) {
+    let next_guard =
+        succeed(&mut cluster, "locking after the eviction", || (&mut waiting).now_or_never())?;
+    if term.is_held() {
         let why = format!(
             "member {successor} acquired {lock} with token {}, while the evicted member {holder} \
              still held it with token {}",
-            next_guard.token(),
-            guard.token(),
+            next_guard.term().token(),
+            term.token(),
         );
         return Err(cluster.violation("mutual exclusion", why));
     }

@@ -4,11 +4,11 @@
 //! whichever messages are lost or late. A guard's `State::Held` has that deadline, so each renewal
 //! changes the state.
 
-use std::{convert::identity, time::Duration};
+use std::time::Duration;
 
 use super::{RemoteClient, held, path};
 use crate::{
-    client::{Error, LockGuard, Session, call::Start},
+    client::{Error, Position, Session, call::Start},
     config::Limits,
     driver::tests::Testbed,
     op::{Acl, CreateMode, Grant, Principal, Rights},
@@ -23,8 +23,8 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Holder {
     out: RemoteClient,
     session: Session,
-    removed: LockGuard,
-    kept: LockGuard,
+    removed: Position,
+    kept: Position,
 }
 
 impl Holder {
@@ -160,7 +160,7 @@ fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_g
         // The contender takes over the znode, as if the response to its creation had only now
         // arrived.
         let znode = OwnZnode { path: at, token: created.zxid };
-        let mut acquire = session.contend(Start::Adopt(znode), identity);
+        let mut acquire = session.contend(Start::Adopt(znode));
         assert_eq!(out.until("a result", |_| acquire.try_take()).err(), Some(Error::PlaceLost));
     }
 }

@@ -186,7 +186,6 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
         session.watch(Filter::Node(path("/a")), None),
     ];
     let watchers = watches.map(|watch| out.wait(watch).expect("there is room"));
-    let mut observation = client.observe(&path("/election"));
     out.run(Duration::from_millis(200));
 
     // Each testbed has the same beginning, so a new one is a copy from before all of the above.
@@ -205,8 +204,6 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     for mut watcher in watchers {
         assert_eq!(watcher.next_timeout(Duration::ZERO).and_then(Result::err), Some(ended.clone()));
     }
-    let mut observed = std::iter::from_fn(|| observation.next_timeout(Duration::ZERO));
-    assert_eq!(observed.find_map(Result::err), Some(ended));
     // The client can still open a new session.
     out.session(60);
 }

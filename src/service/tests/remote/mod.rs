@@ -9,7 +9,7 @@ mod attachments;
 mod claims;
 mod failover;
 mod followers;
-mod observers;
+mod leaders;
 mod old_members;
 
 use std::{sync::Arc, time::Duration};
@@ -18,7 +18,7 @@ use bytes::BytesMut;
 
 use crate::{
     NodeId, Path,
-    client::{Client, Error, LeaseState, LockGuard, Session, SessionKey, call::Call},
+    client::{Client, Error, LeaseState, Position, Session, SessionKey, call::Call},
     driver::{
         HostContext, Inbox, LinkLoop,
         tests::{
@@ -214,7 +214,7 @@ impl RemoteClient {
     }
 
     /// Acquires `/lock`.
-    pub(super) fn lock(&mut self, session: &Session) -> LockGuard {
+    pub(super) fn lock(&mut self, session: &Session) -> Position {
         let mut lock = session.lock(&path("/lock"));
         self.until("the lock", |_| lock.try_take()).expect("nobody has it")
     }
@@ -262,11 +262,12 @@ fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_w
     let mut out = RemoteClient::new();
     let member = out.testbed.client(1);
     out.wait(member.create(&path("/election"), "", CreateMode::Persistent)).unwrap();
+    let session = out.testbed.session(1);
     let campaigns: Vec<_> = (0..=List::LIMIT_MAX)
         .map(|number| {
             // Such a name makes a znode a candidate, whose data is its proposal.
             let candidate = path(&format!("/election/c-latch-{number:010}"));
-            member.create(&candidate, number.to_string(), CreateMode::Persistent)
+            session.create(&candidate, number.to_string(), CreateMode::Ephemeral)
         })
         .collect();
     for campaign in campaigns {
@@ -275,15 +276,15 @@ fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_w
 
     let mut writes = Vec::new();
     for client in [member.clone(), out.client.clone()] {
-        let mut observation = client.observe(&path("/election"));
+        let mut following = Service::new(client).follow_leader("/election");
         // The tree changes between the pages of the listing.
         for _ in 0..20 {
             let other = path(&format!("/other-{}", writes.len()));
             writes.push(member.create(&other, "", CreateMode::Persistent));
             out.step();
         }
-        let leadership = observation.next_timeout(Duration::ZERO).expect("a leader").unwrap();
-        assert_eq!(leadership.proposal, "0");
+        let leader = following.try_take().expect("it is loaded").unwrap();
+        assert_eq!(leader.latest(), Some("0".into()));
     }
 }
 

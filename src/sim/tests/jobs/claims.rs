@@ -10,7 +10,7 @@ use super::{
     *,
 };
 use crate::{
-    client::{LockGuard, Session},
+    client::{Position, Session},
     config::Limits,
     op::List,
     recipes::State,
@@ -23,7 +23,7 @@ fn is_held(state: State) -> bool {
     matches!(state, State::Held { .. })
 }
 
-fn lock(fleet: &mut Fleet, session: &Session, at: &str) -> LockGuard {
+fn lock(fleet: &mut Fleet, session: &Session, at: &str) -> Position {
     fleet.wait(session.lock(&path(at))).unwrap()
 }
 

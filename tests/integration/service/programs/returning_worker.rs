@@ -20,8 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::connect([address]).start()?;
     match style.as_str() {
         "guard" => {
-            let session = client.open_session(ttl).wait()?;
-            let _guard = session.lock(&path.parse()?).wait()?;
+            let _guard = Service::with_ttl(client, ttl).lock(path).acquire().wait()?;
             hold()?;
         }
         "task" => {

@@ -1,4 +1,4 @@
-//! Observers of an election whose events an ACL hides (docs/design/service.md, "Permissions and
+//! Followers of a leader whose events an ACL hides (docs/design/service.md, "Permissions and
 //! locks").
 //!
 //! The tests write an election's znodes by hand: each `c-latch-N` is a candidate, and the lowest
@@ -7,7 +7,7 @@
 use super::*;
 use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};
 
-/// The interval of 5 s at which a host checks its observers, plus 500 ms for their requests.
+/// The interval of 5 s at which a host checks its followers, plus 500 ms for their requests.
 const CHECK: Duration = Duration::from_millis(5_500);
 
 fn acl(rights: Rights) -> Acl {
@@ -15,11 +15,12 @@ fn acl(rights: Rights) -> Acl {
 }
 
 #[test]
-fn an_observer_notices_each_change_that_an_acl_has_hidden() {
+fn a_follower_of_a_leader_notices_each_change_that_an_acl_has_hidden() {
     let mut out = RemoteClient::new();
     // This waits for a Raft leader.
     out.testbed.leader();
     let admin = out.testbed.client(1).with_identities(Identities::superuser());
+    let admin = out.wait(admin.open_session(Duration::from_secs(60))).unwrap();
     let write = |out: &mut RemoteClient, ops: Vec<Op>| {
         for op in ops {
             out.wait(admin.txn(Txn::new(op))).unwrap();
@@ -27,27 +28,29 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
         }
     };
     let put = |path: &Path, data: &'static str| Op::Put { path: path.clone(), data: data.into() };
+    let campaign = |path: &Path, data: &'static str| {
+        let mode = CreateMode::Ephemeral;
+        Op::Create { path: path.clone().into(), data: data.into(), mode, acl: None }
+    };
     let grant =
         |path: &Path, rights| Op::SetAcl { path: path.clone(), acl: acl(rights), version: None };
 
     // The hidden changes are the arrival of a first leader, a new proposal, the succession of the
     // second candidate, and that succession in an election that stays unreadable. All cases run
     // side by side, so that they wait for the same check.
-    let mut observations = Vec::new();
+    let mut followers = Vec::new();
     for change in ["first-leader", "proposal", "successor", "successor-unreadable"] {
         let election = path(&format!("/{change}"));
         let first = election.join("c-latch-0000000001").unwrap();
         let second = election.join("c-latch-0000000002").unwrap();
         write(&mut out, vec![put(&election, "")]);
         if change != "first-leader" {
-            write(&mut out, vec![put(&first, "old"), put(&second, "new")]);
+            write(&mut out, vec![campaign(&first, "old"), campaign(&second, "new")]);
         }
         for client in [out.testbed.client(2), out.client.clone()] {
-            let mut observation = client.observe(&election);
-            out.run(Duration::from_millis(100));
-            let has_leader = observation.next_timeout(Duration::ZERO).is_some();
-            assert_eq!(has_leader, change != "first-leader");
-            observations.push((change, observation));
+            let leader = out.wait(Service::new(client).follow_leader(&election)).unwrap();
+            assert_eq!(leader.latest().is_some(), change != "first-leader");
+            followers.push((change, leader));
         }
 
         let hide = |path| grant(path, Rights::ADMIN);
@@ -56,7 +59,7 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
         let ops = match change {
             "first-leader" => {
                 // The new candidate inherits the ACL of the election, so it starts out hidden.
-                vec![hide(&election), put(&first, "new"), show(&first), show(&election)]
+                vec![hide(&election), campaign(&first, "new"), show(&first), show(&election)]
             }
             "proposal" => vec![hide(&first), put(&first, "new"), show(&first)],
             "successor" => vec![hide(&election), hide(&first), resign, show(&election)],
@@ -66,31 +69,31 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
     }
 
     out.run(CHECK);
-    for (change, observation) in &mut observations {
-        let report = observation.next_timeout(Duration::ZERO).expect(change);
-        if *change == "successor-unreadable" {
-            assert!(matches!(report.unwrap_err().op(), Some(OpError::NoAuth { .. })));
+    for (change, leader) in followers {
+        if change == "successor-unreadable" {
+            assert!(matches!(leader.error().expect(change).op(), Some(OpError::NoAuth { .. })));
         } else {
-            assert_eq!(report.expect(change).proposal, "new", "{change}");
+            assert_eq!(leader.latest(), Some("new".into()), "{change}");
         }
     }
 }
 
 #[test]
-fn an_observer_of_a_quiet_election_makes_one_read_in_each_check() {
+fn a_follower_of_a_quiet_election_makes_one_read_in_each_check() {
     let mut out = RemoteClient::new();
     // This waits for a Raft leader.
     out.testbed.leader();
     for name in ["/led/c-latch-0000000001", "/vacant"] {
         out.wait(out.client.txn(Op::Put { path: path(name), data: "".into() }.into())).unwrap();
     }
-    let _observations =
-        ["/led", "/vacant", "/missing"].map(|name| out.testbed.client(2).observe(&path(name)));
+    let service = Service::new(out.testbed.client(2));
+    let _followers =
+        ["/led", "/vacant", "/missing"].map(|name| out.wait(service.follow_leader(name)).unwrap());
     out.run(Duration::from_millis(200));
     let reads =
         |out: &RemoteClient| out.testbed.hosts[1].as_ref().unwrap().node().local_load().reads;
     let before = reads(&out);
     out.run(CHECK);
-    // There are three observers, all on member 2.
+    // There are three followers, all on member 2.
     assert_eq!(reads(&out) - before, 3);
 }
