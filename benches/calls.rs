@@ -71,13 +71,13 @@ macro_rules! through_handle {
             Call::Get => drop(handle.get(value, consistency).await?),
             Call::Counter => assert_eq!(handle.get(counter_path, consistency).await?.0, "7"),
             Call::List => {
-                let scan = handle.scan(List::of(directory.clone()), consistency).await?;
-                let names = scan.map(|child| child.map(|child| child.name));
+                let mut scan = handle.scan(List::of(directory.clone()), consistency).await?;
+                let names = scan.blocking().map(|child| child.map(|child| child.name));
                 assert_eq!(names.collect::<Result<Vec<_>, _>>()?.len(), CHILDREN);
             }
             Call::Scan => {
                 let scan = handle.scan(List::of(directory.clone()).with_data(), consistency);
-                assert_eq!(scan.await?.count(), CHILDREN);
+                assert_eq!(scan.await?.blocking().count(), CHILDREN);
             }
             Call::Put => drop(handle.txn(put(value).into()).await?),
             Call::PutWithTtl => {
@@ -195,8 +195,8 @@ impl Caller {
             Call::Counter => assert_eq!(counter.get().await?, 7),
             Call::List => assert_eq!(service.list(directory).await?.len(), CHILDREN),
             Call::Scan => {
-                let scan = service.scan(List::of(directory.clone()).with_data()).await?;
-                assert_eq!(scan.count(), CHILDREN);
+                let mut scan = service.scan(List::of(directory.clone()).with_data()).await?;
+                assert_eq!(scan.blocking().count(), CHILDREN);
             }
             Call::Put => service.put(value, VALUE).await?,
             Call::PutWithTtl => service.put_with_ttl(expiring, VALUE, TTL).await?,

@@ -88,7 +88,7 @@ fn load(relay: SocketAddr, znodes: usize) -> Outcome<Load> {
     RELAYED.store(0, Relaxed);
     let began = Instant::now();
     let mut mirror = service.mirror("/topics").wait()?;
-    let batch = mirror.next().ok_or("the mirror has ended")??;
+    let batch = mirror.blocking().next().ok_or("the mirror has ended")??;
     let load = Load { time: began.elapsed(), bytes: RELAYED.load(Relaxed) };
     if batch.len() != znodes + 1 {
         return Err(format!("the mirror has {} znodes", batch.len()).into());

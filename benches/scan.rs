@@ -123,7 +123,7 @@ fn load(client: &Client, numbers: Range<u32>) -> Outcome {
 fn scan(client: &Client, keys: u32) -> Outcome {
     let list = List::of(Path::new("/keys")?).recursive().with_data().with_stat();
     let mut found = 0;
-    for child in client.scan(list, Consistency::Linearizable).wait()? {
+    for child in client.scan(list, Consistency::Linearizable).wait()?.blocking() {
         black_box(child?);
         found += 1;
     }

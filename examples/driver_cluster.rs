@@ -66,7 +66,7 @@ fn run() -> Outcome<()> {
     println!("The second instance took over after {took:.1?}.");
     println!("  its token is {} (before: {token})", successor.token());
     assert!(successor.token() > token, "each leader has a higher token");
-    for value in leaders.by_ref() {
+    for value in leaders.blocking() {
         if value?.is_some_and(|name| name == "the second") {
             println!("The third instance sees the new leader.");
             break;

@@ -90,7 +90,7 @@ fn calls_in_the_child_of_a_fork_fail_and_leave_the_parent_alone() {
             assert_eq!(service.update("/key", |_| "child").wait(), Err(Error::Forked));
             assert_eq!(service.lead("/leader", async |_| {}).wait(), Err(Error::Forked));
             assert_eq!(service.with_lock_blocking("/lock", |_| ()), Err(Error::Forked));
-            assert_eq!(watcher.next(), Some(Err(Error::Forked)));
+            assert_eq!(watcher.blocking().next(), Some(Err(Error::Forked)));
             assert_eq!(followed.error(), Some(Error::Forked));
             assert_eq!(ids.next().wait(), Err(Error::Forked));
             let held = held.take().unwrap();

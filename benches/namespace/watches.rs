@@ -65,7 +65,7 @@ fn write_and_take(
     let start = Instant::now();
     let written = client.set(path, "x", None);
     for watcher in watchers {
-        let changes = watcher.next().ok_or("the watch has ended")??;
+        let changes = watcher.blocking().next().ok_or("the watch has ended")??;
         if changes.events.len() != 1 {
             return Err(format!("expected one event, got {}", changes.events.len()).into());
         }

@@ -182,8 +182,8 @@ fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> 
     let mut count = 0;
     let mut parents = vec![root.clone()];
     while let Some(parent) = parents.pop() {
-        let mut children =
-            client.scan(List::of(parent.clone()), Consistency::Linearizable).wait()?.peekable();
+        let mut scan = client.scan(List::of(parent.clone()), Consistency::Linearizable).wait()?;
+        let mut children = scan.blocking().peekable();
         while children.peek().is_some() {
             let mut writes = Vec::new();
             for child in children.by_ref().take(IN_FLIGHT_MAX) {

@@ -105,7 +105,7 @@ impl Usage {
             open.last_mut().expect("the root stays open").add(child, is_listed, top);
         };
         let list = List::of(root.clone()).recursive().with_stat();
-        for child in client.scan(list, Consistency::Linearizable).wait()? {
+        for child in client.scan(list, Consistency::Linearizable).wait()?.blocking() {
             let child = child?;
             // In a recursive scan, the name is the path relative to the root.
             let level = child.name.split('/').count();

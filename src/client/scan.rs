@@ -29,9 +29,9 @@ use crate::{
 
 /// The znodes that a [`List`] selects, all from one snapshot. See [`Client::scan`].
 ///
-/// Read them as an iterator, as a stream, or with [`next_async`](Self::next_async). Pages are
-/// requested as they are needed, and each waits for at most the request timeout. The scan ends
-/// after an error.
+/// Await [`next`](Self::next), use the scan as a `Stream`, or iterate over
+/// [`blocking`](Self::blocking). Pages are requested as they are needed, and each waits for at most
+/// the request timeout. The scan ends after an error.
 ///
 /// The member keeps the snapshot until no page was read for 60 s, or the scan is dropped before its
 /// last page. A member keeps at most 1,024 snapshots, which together hold at most about one copy of
@@ -132,7 +132,7 @@ impl Scan {
     }
 
     /// Waits for the next znode. Returns `None` after the last one, and after an error.
-    pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Child, Error>>> + '_ {
+    pub fn next(&mut self) -> impl Future<Output = Option<Result<Child, Error>>> + '_ {
         poll_fn(|cx| self.poll_next(cx))
     }
 
@@ -262,12 +262,10 @@ impl Drop for PageSource {
     }
 }
 
-impl Iterator for Scan {
-    type Item = Result<Child, Error>;
-
+impl Scan {
     /// Blocks until the next znode. Panics in a simulation if that needs another page.
-    fn next(&mut self) -> Option<Self::Item> {
-        self.next_in_page().or_else(|| self.source.client.clone().block_on(self.next_async()))
+    fn next_blocking(&mut self) -> Option<Result<Child, Error>> {
+        self.next_in_page().or_else(|| self.source.client.clone().block_on(self.next()))
     }
 }
 

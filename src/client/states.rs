@@ -36,7 +36,7 @@ pub(crate) trait Observable: Send + Sync {
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::client::LeaseState;
-/// for state in session.states() {
+/// for state in session.states().blocking() {
 ///     match state {
 ///         LeaseState::Held { .. } => println!("held"),
 ///         LeaseState::Suspended => println!("suspended: the session may have expired"),
@@ -71,11 +71,11 @@ impl States {
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<LeaseState> {
         let client = self.client.clone();
-        client.block_on_timeout(Some(timeout), self.next_async()).flatten()
+        client.block_on_timeout(Some(timeout), self.next()).flatten()
     }
 
     /// Waits for the next state, without a timeout. Returns `None` after the last.
-    pub fn next_async(&mut self) -> impl Future<Output = Option<LeaseState>> + Send + '_ {
+    pub fn next(&mut self) -> impl Future<Output = Option<LeaseState>> + Send + '_ {
         poll_fn(|cx| self.poll_next(cx))
     }
 
@@ -107,7 +107,7 @@ impl States {
     /// # }
     /// ```
     pub async fn lost(mut self) {
-        while self.next_async().await.is_some() {}
+        while self.next().await.is_some() {}
     }
 
     /// Polls `work`, but only right after the clock has confirmed that the lease is held. Returns
@@ -152,13 +152,11 @@ impl States {
 
 super::streams::impl_stream!(States, LeaseState, poll_next);
 
-impl Iterator for States {
-    type Item = LeaseState;
-
+impl States {
     /// Blocks until the next state. Returns `None` after the last.
-    fn next(&mut self) -> Option<Self::Item> {
+    fn next_blocking(&mut self) -> Option<LeaseState> {
         let client = self.client.clone();
-        client.block_on(self.next_async())
+        client.block_on(self.next())
     }
 }
 

@@ -1,10 +1,9 @@
 //! The `Stream` implementations of the handles.
 
-/// Implements `Stream` for a type that is also a blocking `Iterator`.
+/// Implements `Stream` for a handle, and its blocking form, which calls `next_blocking`.
 ///
-/// The two traits share method names such as `next` and `map`, so a call would be ambiguous while
-/// `StreamExt` is in scope. `into_stream` selects `Stream`, and an inherent `next` selects
-/// `Iterator`.
+/// A handle must not be an `Iterator` itself: `next()` would then compile in async code, and block
+/// the runtime.
 ///
 /// The arguments are the type, its item, the method that polls for the next item, and optionally a
 /// method that `into_stream` applies to the handle first.
@@ -22,20 +21,17 @@ macro_rules! impl_stream {
         }
 
         impl$(<$generic>)? $name$(<$generic>)? {
-            /// Returns this handle as a [`Stream`](futures_core::Stream) that is not also an
-            /// [`Iterator`], so that the methods of `StreamExt` are unambiguous.
+            /// Converts this handle into a [`Stream`](futures_core::Stream) that keeps only what it
+            /// needs to yield its items.
             pub fn into_stream(self) -> impl futures_core::Stream<Item = $item> + Send + Unpin {
                 self$(.$prepare())?
             }
 
-            /// Blocks until the next item, as [`Iterator::next`] does.
+            /// Returns an iterator that blocks until each item, for code without an async runtime.
             ///
-            /// **Do not call this in async code**, even though the compiler suggests removing the
-            /// `.await` after it. Await `next_async` there, or `changed` on a followed value or
-            /// a mirror, or use [`into_stream`](Self::into_stream).
-            #[expect(clippy::should_implement_trait, reason = "it selects one of two traits")]
-            pub fn next(&mut self) -> Option<$item> {
-                Iterator::next(self)
+            /// It panics in a simulation, or on the thread that turns the host, if it would block.
+            pub fn blocking(&mut self) -> impl Iterator<Item = $item> {
+                std::iter::from_fn(|| self.next_blocking())
             }
         }
     };

@@ -21,17 +21,16 @@ use crate::{
 
 /// A watch, which yields every change after its [`view`](Self::view), in order and without gaps.
 ///
-/// Read the changes as an iterator, or with [`next_timeout`](Self::next_timeout) or
-/// [`next_async`](Self::next_async). A slow reader delays only itself: the node sends no more
-/// events than the buffer holds, and resumes from its history. If that history has been compacted,
-/// the stream ends with [`Error::WatchEnded`]. Read the tree again and start a new watch from
-/// there.
+/// Await [`next`](Self::next), use the watcher as a `Stream`, or iterate over
+/// [`blocking`](Self::blocking). A slow reader delays only itself: the node sends no more events
+/// than the buffer holds, and resumes from its history. If that history has been compacted, the
+/// stream ends with [`Error::WatchEnded`]. Read the tree again and start a new watch from there.
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::tree::Filter;
 /// let watcher = client.watch(Filter::Subtree("/app".parse()?), None).wait()?;
-/// for changes in watcher.without_view() {
+/// for changes in watcher.without_view().blocking() {
 ///     for event in changes?.events {
 ///         println!("{:?} {}", event.kind, event.path);
 ///     }
@@ -74,7 +73,7 @@ impl Watcher {
     }
 
     /// Waits for the next change, without a timeout. Returns `None` after the watch has ended.
-    pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Changes, Error>>> + '_ {
+    pub fn next(&mut self) -> impl Future<Output = Option<Result<Changes, Error>>> + '_ {
         std::future::poll_fn(|cx| self.poll_next(cx))
     }
 
@@ -134,11 +133,9 @@ impl Watcher {
     }
 }
 
-impl Iterator for Watcher {
-    type Item = Result<Changes, Error>;
-
+impl Watcher {
     /// Blocks until the next change. Returns `None` after the watch has ended.
-    fn next(&mut self) -> Option<Self::Item> {
+    fn next_blocking(&mut self) -> Option<Result<Changes, Error>> {
         // On the host's own thread, `loop_thread`, this wait would never end, and panics instead.
         let next = self.cell.take_within(None, self.mailbox.signal().loop_thread());
         self.consume(next)

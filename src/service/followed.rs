@@ -47,10 +47,11 @@ use crate::{
 /// client; other writes arrive shortly after they commit. During a partition or a reload, the last
 /// known value stays.
 ///
-/// [`changed`](Self::changed), [`next_timeout`](Self::next_timeout) and the iterator wait for a
-/// value that this handle has not seen, starting with the initial one. A slow reader skips to the
-/// newest value, and a reported value may equal the previous one. Each clone keeps track of what it
-/// has seen. While the copy is [behind](Error::Behind), these calls wait.
+/// [`changed`](Self::changed), [`next_timeout`](Self::next_timeout), the `Stream` and
+/// [`blocking`](Self::blocking) wait for a value that this handle has not seen, starting with the
+/// initial one. A slow reader skips to the newest value, and a reported value may equal the
+/// previous one. Each clone keeps track of what it has seen. While the copy is
+/// [behind](Error::Behind), these calls wait.
 ///
 /// Handles that follow the same path with the same identities share one watch, so a write does not
 /// take longer with their number. A handle updates its copy only when it is read.
@@ -58,7 +59,7 @@ use crate::{
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
 /// # fn apply(_: Option<bytes::Bytes>) {}
-/// for color in service.follow("/config/color").wait()? {
+/// for color in service.follow("/config/color").wait()?.blocking() {
 ///     apply(color?);
 /// }
 /// # Ok(())
@@ -480,11 +481,9 @@ impl<T> Clone for Followed<T> {
 
 impl_stream!(Followed<T>, Result<T, Error>, poll_change);
 
-impl<T> Iterator for Followed<T> {
-    type Item = Result<T, Error>;
-
+impl<T> Followed<T> {
     /// Blocks until the next change. Returns `None` after an error has been returned.
-    fn next(&mut self) -> Option<Self::Item> {
+    fn next_blocking(&mut self) -> Option<Result<T, Error>> {
         self.next_within(None)
     }
 }

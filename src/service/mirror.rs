@@ -36,9 +36,9 @@ use crate::{
 /// # }
 /// ```
 ///
-/// Await [`changed`](Self::changed), poll with [`next_timeout`](Self::next_timeout), or use the
-/// mirror as a `Stream` or a blocking iterator. Each yields a *batch*, with one [`Difference`] for
-/// each znode that was created, changed or deleted, in the order of the paths.
+/// Await [`changed`](Self::changed), poll with [`next_timeout`](Self::next_timeout), use the mirror
+/// as a `Stream`, or iterate over [`blocking`](Self::blocking). Each yields a *batch*, with one
+/// [`Difference`] for each znode that was created, changed or deleted, in the order of the paths.
 ///
 /// - The first batch has the whole subtree, including its root. Only that batch can be empty.
 /// - [`znodes`](Self::znodes) is the result of all batches so far, and changes only with a batch.
@@ -309,11 +309,9 @@ impl Mirror {
 
 impl_stream!(Mirror, Result<Batch, Error>, poll_item);
 
-impl Iterator for Mirror {
-    type Item = Result<Batch, Error>;
-
+impl Mirror {
     /// Blocks until the next batch. Returns `None` after [`Error::Closed`].
-    fn next(&mut self) -> Option<Self::Item> {
+    fn next_blocking(&mut self) -> Option<Result<Batch, Error>> {
         self.next_within(None)
     }
 }

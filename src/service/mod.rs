@@ -100,8 +100,8 @@ pub(crate) use recipes::Survey;
 #[cfg(any(test, fuzzing))]
 pub(crate) use recipes::schedule_fuzzing;
 pub use recipes::{
-    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
-    ScheduleControl, ScheduleEntry, ScheduleOutcome, ScheduleStatus, partition_of,
+    Assignment, Counter, Group, Ids, Lock, Partitioning, Schedule, ScheduleControl, ScheduleEntry,
+    ScheduleOutcome, ScheduleStatus, partition_of,
 };
 pub use registration::Registration;
 pub use term::{JobOutput, Term};

@@ -28,7 +28,7 @@ impl Service {
             self.client().run_inline(async move {
                 let mut scan = scan.await?;
                 let mut names = Vec::new();
-                while let Some(child) = scan.next_async().await {
+                while let Some(child) = scan.next().await {
                     names.push(child?.name);
                 }
                 Ok(names)
@@ -48,7 +48,7 @@ impl Service {
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// let subtree = quorate::tree::List::of("/config".parse()?).recursive().with_data();
     /// let mut scan = service.scan(subtree).await?;
-    /// while let Some(znode) = scan.next_async().await {
+    /// while let Some(znode) = scan.next().await {
     ///     println!("{:?}", znode?);
     /// }
     /// # Ok(()) }

@@ -9,29 +9,7 @@ use crate::{client::Client, id::NodeId, sim::Rng};
 ///
 /// It is dropped when its process dies, and created again on restart. Share any state that outlives
 /// a process, such as the application's own files, with the test (`Rc<RefCell<..>>`).
-///
-/// ```
-/// use quorate::{
-///     client::{Completion, Written},
-///     sim::{Application, Instance},
-///     tree::CreateMode,
-/// };
-///
-/// struct Greeter(Option<Completion<Written>>);
-///
-/// impl Application for Greeter {
-///     fn poll(&mut self, at: &mut Instance<'_>) {
-///         let path = "/hello".parse().expect("valid");
-///         let create = self.0.get_or_insert_with(|| {
-///             at.client.create(&path, "world", CreateMode::Persistent)
-///         });
-///         if let Some(answer) = create.try_take() {
-///             println!("{answer:?} at {:?} on member {}", at.now, at.node);
-///         }
-///     }
-/// }
-/// ```
-pub trait Application {
+pub(crate) trait Application {
     /// Makes progress without blocking. It is called every 10 ms, and after each turn in which its
     /// member delivered something to a handle.
     ///
@@ -41,18 +19,17 @@ pub trait Application {
 
 /// The context in which an application is polled.
 #[derive(Debug)]
-#[non_exhaustive]
-pub struct Instance<'a> {
+pub(crate) struct Instance<'a> {
     /// A client of the member that the application runs on.
-    pub client: &'a Client,
+    pub(crate) client: &'a Client,
     /// The id of the member.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The number of times that the member has started, including this one.
-    pub life: u64,
+    pub(crate) life: u64,
     /// The time since the process started, on its monotonic clock, which may drift and jump.
-    pub now: Duration,
+    pub(crate) now: Duration,
     /// The random number generator. Any other source of randomness makes runs irreproducible.
-    pub rng: &'a mut Rng,
+    pub(crate) rng: &'a mut Rng,
 }
 
 /// An application that does nothing.

@@ -10,7 +10,7 @@ use crate::{
     config::{Config, ConfigBuilder, ConfigError},
     id::{ClusterId, NodeId},
     sim::{
-        Application, Cluster, Faults, Plan, Rng, application::Idle, clients::ClientKind,
+        Application, Cluster, Faults, Plan, Program, Rng, application::Idle, clients::ClientKind,
         clock::WALL_MS, links::Links,
     },
 };
@@ -245,7 +245,12 @@ impl Builder {
 
     /// Sets the function that creates a member's application each time its process starts. Default:
     /// no application.
-    pub fn application<T: Application + 'static>(
+    pub fn application(self, start: impl FnMut(NodeId) -> Program + 'static) -> Self {
+        self.polled_application(start)
+    }
+
+    /// Like [`application`](Self::application), for one that is a state machine.
+    pub(crate) fn polled_application<T: Application + 'static>(
         mut self,
         mut start: impl FnMut(NodeId) -> T + 'static,
     ) -> Self {

@@ -11,20 +11,18 @@ use crate::{
 
 /// A fault that was injected manually, through a method of [`Cluster`]. A plan cannot omit it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Deed {
+pub(crate) struct Deed {
     /// The time since the start of the run.
-    pub at: Duration,
+    pub(crate) at: Duration,
     /// The kind of fault.
-    pub kind: DeedKind,
+    pub(crate) kind: DeedKind,
     /// The affected member. For a cut link, this is the sender.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
 }
 
 /// The kind of a manually injected fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-#[non_exhaustive]
-pub enum DeedKind {
+pub(crate) enum DeedKind {
     /// The member was stopped permanently.
     Kill,
     /// The process crashed, or its machine lost power, and stayed down for this duration.
@@ -172,8 +170,8 @@ impl Cluster {
     /// Power failures and failed writes on several members can leave too few voters to elect a
     /// leader: see [`needs_operator`](Self::needs_operator). From now on, a simulated operator then
     /// restarts those members with [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail), as
-    /// a real one would have to. It does so only where that loses no acknowledged write, and
-    /// [`by_hand`](Self::by_hand) lists each restart.
+    /// a real one would have to. It does so only where that loses no acknowledged write, and a
+    /// [`Violation`](super::Violation) lists each restart.
     pub fn heal(&mut self) {
         // The operator who resolves a lost quorum starts. The schedule of faults, the operator of
         // `FaultKind::Churn` and the temporary learners stop.
@@ -203,7 +201,7 @@ impl Cluster {
 
     /// Returns the manually injected faults and the interventions after [`heal`](Self::heal), in
     /// order. Plans and fault counts do not include them.
-    pub fn by_hand(&self) -> &[Deed] {
+    pub(crate) fn by_hand(&self) -> &[Deed] {
         &self.by_hand
     }
 

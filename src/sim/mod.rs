@@ -7,12 +7,11 @@
 //!
 //! # Writing a test
 //!
-//! 1. Implement [`Application::poll`], which must make progress without blocking. It uses the same
-//!    [`Client`](crate::client::Client), sessions, watches and locks as in production, and reads
-//!    results with [`try_take`](crate::client::Completion::try_take). It must take the time only
-//!    from [`Instance::now`], and randomness only from [`Instance::rng`].
-//!    [`wait`](crate::client::Completion::wait) panics here, because it would block the simulation.
-//!    An `async` application runs unchanged as a [`Program`].
+//! 1. Wrap your `async` application in a [`Program`]. It uses the same
+//!    [`Service`](crate::Service), sessions and watches as in production. It must take the time
+//!    only from its client or [`Service::sleep`](crate::Service::sleep), and randomness only from
+//!    an [`Rng`]. [`wait`](crate::client::Completion::wait) panics here, because it would block the
+//!    simulation.
 //! 2. Define an [invariant](Builder::invariant) over the state that your application shares with
 //!    the test, or over the trees of the members ([`Cluster::view`]).
 //! 3. Choose the faults with [`Faults::swarm`] or [`Faults::every`], and their severity with
@@ -24,23 +23,14 @@
 //!
 //! ```
 //! use std::{cell::Cell, rc::Rc, time::Duration};
-//! use quorate::client::{Completion, Written};
-//! use quorate::sim::{Application, Cluster, Faults, Instance, Plan, Violation, search};
-//! use quorate::{Path, tree::CreateMode};
+//! use quorate::Service;
+//! use quorate::sim::{Cluster, Faults, Plan, Program, Violation, search};
 //!
-//! /// Writes its own znode repeatedly.
-//! struct Writer { path: Path, write: Option<Completion<Written>>, done: Rc<Cell<u64>> }
-//!
-//! impl Application for Writer {
-//!     fn poll(&mut self, at: &mut Instance<'_>) {
-//!         let Some(write) = &mut self.write else {
-//!             self.write = Some(at.client.create(&self.path, "", CreateMode::Persistent));
-//!             return;
-//!         };
-//!         if let Some(answer) = write.try_take() {
-//!             self.done.set(self.done.get() + u64::from(answer.is_ok()));
-//!             self.write = Some(at.client.set(&self.path, "again", None));
-//!         }
+//! /// Writes repeatedly, and counts its successes.
+//! async fn write(service: Service, done: Rc<Cell<u64>>) {
+//!     while service.sleep(Duration::from_millis(10)).await.is_ok() {
+//!         let written = service.put("/value", "again").await;
+//!         done.set(done.get() + u64::from(written.is_ok()));
 //!     }
 //! }
 //!
@@ -51,10 +41,9 @@
 //!         .plan(plan)
 //!         .nodes(3)
 //!         .faults(Faults::swarm())
-//!         .application(move |node| Writer {
-//!             path: format!("/{node}").parse().expect("valid"),
-//!             write: None,
-//!             done: Rc::clone(&shared),
+//!         .application(move |_member| {
+//!             let done = Rc::clone(&shared);
+//!             Program::new(move |client| write(Service::new(client), done))
 //!         })
 //!         .build()
 //!         .expect("the defaults are valid");
@@ -186,12 +175,14 @@ pub(crate) mod swarm;
 #[path = "../../tests/simulation/world.rs"]
 mod world;
 
-pub use application::{Application, Instance};
+pub(crate) use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;
 pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
-pub use manual_faults::{Deed, DeedKind};
-pub use program::{Program, sleep};
+pub(crate) use manual_faults::{Deed, DeedKind};
+pub use program::Program;
+#[cfg(quorate_dev)]
+pub(crate) use program::sleep;
 pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};
 pub use severity::{Distribution, Strengths};

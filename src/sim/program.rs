@@ -16,34 +16,30 @@ use crate::{
 /// An adapter that runs an unmodified `async` application on a simulated member.
 ///
 /// The application is a future that owns a client of its member, and is polled repeatedly. Its time
-/// must come from the simulation, so use [`Service::sleep`](crate::Service::sleep), or let the
-/// application take its sleep function as an argument, as in this example.
+/// must come from the simulation, so use [`Service::sleep`](crate::Service::sleep). It is dropped
+/// when its process dies, and created again on restart. Share any state that outlives a process,
+/// such as the application's own files, with the test (`Rc<RefCell<..>>`).
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};
 /// use quorate::{
-///     client::Client,
-///     sim::{Cluster, Program, sleep},
-///     tree::CreateMode,
+///     Error, Service,
+///     sim::{Cluster, Program},
 /// };
 ///
-/// /// Production code: `sleep` comes from the runtime, such as `tokio::time::sleep`.
-/// async fn greet(client: Client, sleep: impl AsyncFn(Duration)) {
-///     let path = "/hello".parse().expect("valid");
-///     while client.create(&path, "world", CreateMode::Persistent).await.is_err() {
-///         sleep(Duration::from_millis(100)).await;
+/// /// Production code.
+/// async fn greet(service: Service) -> Result<(), Error> {
+///     while service.put("/hello", "world").await.is_err() {
+///         service.sleep(Duration::from_millis(100)).await?;
 ///     }
+///     Ok(())
 /// }
 ///
 /// let greeted = Rc::new(Cell::new(false));
 /// let seen = Rc::clone(&greeted);
 /// let program = move |_| {
 ///     let greeted = Rc::clone(&greeted);
-///     Program::new(async move |client: Client| {
-///         let clock = client.clone();
-///         greet(client, async move |time| sleep(&clock, time).await).await;
-///         greeted.set(true);
-///     })
+///     Program::new(async move |client| greeted.set(greet(Service::new(client)).await.is_ok()))
 /// };
 /// let mut cluster = Cluster::builder().nodes(1).application(program).build()?;
 /// cluster.run_until(Duration::from_secs(30), |_| seen.get().then_some(()))?;
@@ -101,7 +97,7 @@ impl fmt::Debug for Program {
 ///
 /// This is intended for a [`Program`], which is polled continually. On another executor it
 /// busy-waits.
-pub fn sleep(client: &Client, time: Duration) -> impl Future<Output = ()> + use<> {
+pub(crate) fn sleep(client: &Client, time: Duration) -> impl Future<Output = ()> + use<> {
     let clock = client.clone();
     let until = client.now().saturating_add(time);
     std::future::poll_fn(move |cx| {

@@ -119,7 +119,7 @@ fn deliver(
     begin();
     change()?;
     watchers.into_iter().try_for_each(|(mut watcher, _client)| {
-        Ok(watcher.next().ok_or("the watch has ended")?.map(drop)?)
+        Ok(watcher.blocking().next().ok_or("the watch has ended")?.map(drop)?)
     })
 }
 

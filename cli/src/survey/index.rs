@@ -79,7 +79,7 @@ impl Index {
             let requests: Vec<_> = roots.iter().map(start).collect();
             for (root, (stat, scan)) in roots.iter().zip(requests) {
                 match stat.wait().and_then(|stat| Ok((stat, scan.wait()?))) {
-                    Ok((stat, scan)) => self.add_subtree(root, stat, scan)?,
+                    Ok((stat, mut scan)) => self.add_subtree(root, stat, scan.blocking())?,
                     Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
                     Err(error) if is_hidden(&error) => self.hidden.add((*root).clone()),
                     Err(error) => return Err(error),
@@ -178,7 +178,7 @@ pub(super) fn children(
 ) -> Result<Option<Vec<Child>>, Error> {
     match client.scan(list, consistency).wait() {
         Err(error) if is_denied(&error) => Ok(None),
-        scan => scan?.collect::<Result<_, _>>().map(Some),
+        scan => scan?.blocking().collect::<Result<_, _>>().map(Some),
     }
 }
 

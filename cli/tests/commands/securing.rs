@@ -243,9 +243,10 @@ impl Secured {
     /// out too, because the guide does not set its ACLs.
     fn assert_writes_are_denied(&self, user: &str) {
         let all = List::of(Path::root()).recursive();
-        let scan =
+        let mut scan =
             self.client("admin").scan(all, Consistency::Linearizable).wait().expect("a leader");
-        let paths = scan.map(|child| child.expect("a page").path(&Path::root()).expect("valid"));
+        let paths =
+            scan.blocking().map(|child| child.expect("a page").path(&Path::root()).expect("valid"));
         let client = self.client(user);
         for path in paths.chain([Path::root()]) {
             if [&format!("/{user}"), "/zookeeper"].iter().any(|own| path.as_str().starts_with(own))

@@ -551,9 +551,9 @@ fn everything_that_waits_ends_with_the_host() {
     }
     assert!(matches!(read.wait(), Err(Error::Closed { submitted: false, .. })));
     assert!(matches!(wait.wait(), Err(Error::Closed { .. })));
-    assert!(matches!(watcher.next(), Some(Err(Error::Closed { .. }))));
-    assert!(watcher.next().is_none(), "told once");
-    assert!(matches!(seen.next(), Some(Err(Error::Closed { .. }))));
+    assert!(matches!(watcher.blocking().next(), Some(Err(Error::Closed { .. }))));
+    assert!(watcher.blocking().next().is_none(), "told once");
+    assert!(matches!(seen.blocking().next(), Some(Err(Error::Closed { .. }))));
     let late = client.status().wait().expect_err("the host is gone");
     assert!(matches!(late, Error::Closed { submitted: false, .. }));
 }

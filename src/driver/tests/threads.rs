@@ -462,7 +462,7 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
     let error = make(client, "/late").wait().expect_err("it has panicked");
     let told = |error: &Error| matches!(error, Error::Closed { why, .. } if why.contains("panic"));
     assert!(told(&error), "{error:?}");
-    let end = watcher.next().expect("the end").expect_err("it has panicked");
+    let end = watcher.blocking().next().expect("the end").expect_err("it has panicked");
     assert!(told(&end), "{end:?}");
     until("the end of its thread", || (!drivers[0].is_running()).then_some(()));
     write_until_acknowledged(drivers[1].client());

@@ -337,7 +337,7 @@ fn check(path: &Path, check: Check) -> Op {
 /// arrival, or if the watch has ended.
 async fn round_ended(arrival: Option<&mut Arrival>) {
     if let Some(Arrival { watcher: Some(watcher), round, .. }) = arrival {
-        if let Some(Ok(changes)) = watcher.next_async().await {
+        if let Some(Ok(changes)) = watcher.next().await {
             // An event with another czxid belongs to a later barrier at the same path.
             if changes.events.into_iter().any(|event| event.czxid == round.barrier_czxid) {
                 return;

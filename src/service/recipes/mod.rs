@@ -42,10 +42,7 @@ pub use self::{
     counter::Counter,
     ids::Ids,
     lock::Lock,
-    partitions::{
-        Assignment, Group, PartitionFailure, Partitioning, is_group_member, partition_count,
-        partition_of,
-    },
+    partitions::{Assignment, Group, Partitioning, is_group_member, partition_count, partition_of},
     schedule::{
         Schedule, ScheduleControl, ScheduleEntry, ScheduleOutcome, ScheduleStatus, outcome_name,
         schedule_entries, upcoming_times,

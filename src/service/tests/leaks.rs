@@ -216,7 +216,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         let session = client.open_session(Duration::from_secs(10)).await.unwrap();
         let lease = session.grant_lease(Duration::from_secs(10)).await.unwrap();
         let mut watcher = client.watch(Filter::Node(path("/values/quiet")), None).await.unwrap();
-        let waits = watcher.next_async().until(lease.states().lost());
+        let waits = watcher.next().until(lease.states().lost());
         waits.until(client.sleep(SHORT)).await.unwrap_err();
     });
     harness.check_back_at(start);

@@ -323,7 +323,7 @@ fn states_are_delivered_once_each_and_only_the_newest() {
     assert_eq!(next(&mut testbed), LeaseState::Lost);
     testbed.wait(closed).expect("closed");
     assert_eq!(late.next_timeout(Duration::ZERO), Some(LeaseState::Lost));
-    assert_eq!(late.next(), None, "nothing follows");
+    assert_eq!(late.blocking().next(), None, "nothing follows");
 }
 
 #[test]
@@ -590,9 +590,9 @@ fn changes_reach_each_reader_and_end_with_the_member() {
     testbed.wait(writer.delete("/a/b")).expect("removed");
     assert_eq!(testbed.finish(&mut changed), Ok(None));
     testbed.hosts[0] = None;
-    assert!(matches!(config.next(), Some(Ok(None))));
-    assert!(matches!(config.next(), Some(Err(Error::Closed { .. }))));
-    assert_eq!(config.next(), None);
+    assert!(matches!(config.blocking().next(), Some(Ok(None))));
+    assert!(matches!(config.blocking().next(), Some(Err(Error::Closed { .. }))));
+    assert_eq!(config.blocking().next(), None);
 }
 
 #[test]

@@ -171,8 +171,8 @@ fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
     let mut scan = world.wait(session.scan(pages, Consistency::Local)).expect("a leader");
     world.wait(session.close()).expect("it is closed");
     // The first page is loaded already.
-    assert!(scan.next().is_some_and(|child| child.is_ok()));
-    let mut second = Box::pin(scan.next_async());
+    assert!(scan.blocking().next().is_some_and(|child| child.is_ok()));
+    let mut second = Box::pin(scan.next());
     let result = world.until("the next page", |_| super::poll(&mut second.as_mut()));
     assert!(
         matches!(result, Some(Err(Error::Submit(SubmitError::NotAttached { .. })))),

@@ -52,7 +52,8 @@ fn each_kind_occurs_when_it_is_requested() {
         let nodes = if kind == FaultKind::MajorityRing { 5 } else { 3 };
         let faults = Faults::none().every(kind, 3 * SECOND);
         let builder = Cluster::builder().seed(1).nodes(nodes).faults(faults);
-        let mut cluster = builder.application(|_| Writer::default()).build().expect("possible");
+        let mut cluster =
+            builder.polled_application(|_| Writer::default()).build().expect("possible");
         let happens = |it: &mut Cluster| it.fault_counts().contains_key(&kind).then_some(());
         cluster.run_until(40 * SECOND, happens).unwrap_or_else(|it| panic!("{kind}: {it}"));
         assert_eq!(cluster.fault_counts().len(), 1, "nothing else happens");
@@ -305,7 +306,7 @@ fn a_leader_whose_state_is_replaced_postpones_expiries_like_a_new_leader() {
 #[ignore = "slow"]
 fn corruption_and_deaths_that_leave_no_majority_need_an_operator() {
     let faults = Faults::scripted(vec![event(FaultKind::MemoryRot, 0, 0, 1)]);
-    let builder = Cluster::builder().faults(faults).application(|_| Writer::default());
+    let builder = Cluster::builder().faults(faults).polled_application(|_| Writer::default());
     let mut cluster = builder.build().expect("possible");
     let rotten = |it: &mut Cluster| (!it.faults().is_empty()).then_some(());
     cluster.run_until(LONG, rotten).expect("it happens");
@@ -374,5 +375,5 @@ fn to_wait_for_news_in_a_simulation_panics() {
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");
     let mut watching = client.watch(crate::op::Filter::Node(path("/nobody")), None);
     let mut watcher = cluster.run_until(LONG, |_| watching.try_take()).unwrap().unwrap();
-    let _ = watcher.next();
+    let _ = watcher.blocking().next();
 }

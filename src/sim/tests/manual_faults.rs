@@ -124,7 +124,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
     let seen = (Rc::clone(&polls), Rc::clone(&latest), Rc::clone(&starts));
     let mut cluster = Cluster::builder()
         .nodes(1)
-        .application(move |_| {
+        .polled_application(move |_| {
             seen.2.set(seen.2.get() + 1);
             Counter(Rc::clone(&seen.0), Rc::clone(&seen.1))
         })
@@ -153,7 +153,7 @@ fn a_founder_is_replaced_under_load_even_if_it_is_the_only_one() {
             .seed(seed)
             .nodes(nodes)
             .faults(faults)
-            .application(|_| Writer::default())
+            .polled_application(|_| Writer::default())
             .build()
             .expect("possible");
         let founders = cluster.nodes();
@@ -203,7 +203,7 @@ fn a_disk_that_lies_is_detected() {
         let mut cluster = Cluster::builder()
             .seed(seed)
             .faults(faults)
-            .application(|_| Writer::default())
+            .polled_application(|_| Writer::default())
             .build()
             .expect("possible");
         let held = cluster.run_for(Duration::from_secs(30));

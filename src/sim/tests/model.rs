@@ -73,7 +73,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
             .outside(options.is_remote)
             .break_connections()
             .config(configure)
-            .application(move |node| applications.application(node))
+            .polled_application(move |node| applications.application(node))
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|it| (it.check, it.message))
             })

@@ -219,7 +219,7 @@ impl Scene {
         let list = self.cost(|| service.list("/a"));
         let scan = self.cost(async || {
             let mut scan = service.scan(List::of("/a".parse().unwrap())).await?;
-            while scan.next_async().await.transpose()?.is_some() {}
+            while scan.next().await.transpose()?.is_some() {}
             Ok(())
         });
         let delete = self.cost(|| service.delete_tree("/a"));

@@ -167,7 +167,7 @@ fn a_session_whose_host_is_gone_says_so_in_every_way() {
         assert_eq!(session.over(), Some(Detach::NodeEnded));
         assert_eq!([session.state(), lease.state()], [LeaseState::Lost; 2]);
         assert_eq!(guard.term().state(), LeaseState::Lost);
-        assert_eq!(session.states().last(), Some(LeaseState::Lost));
+        assert_eq!(session.states().blocking().last(), Some(LeaseState::Lost));
         let mut write = session.create(&"/a".parse().unwrap(), "", CreateMode::Ephemeral);
         assert!(matches!(write.try_take(), Some(Err(quorate::Error::Closed { .. }))));
     }

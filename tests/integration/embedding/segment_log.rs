@@ -156,7 +156,7 @@ impl Log {
         for topic in 0..TOPICS {
             let sealed = Path::new(&format!("/topics/{topic}/sealed")).unwrap();
             let segments: Vec<_> = wait::until_ok("the sealed segments", || {
-                service.scan(List::of(sealed.clone()).with_data()).wait()?.collect()
+                service.scan(List::of(sealed.clone()).with_data()).wait()?.blocking().collect()
             });
             let lengths = &self.files.lock().unwrap().topics[topic].1;
             for segment in segments {

@@ -30,7 +30,7 @@ fn a_worker_leaves_a_server_whose_connection_has_closed() {
     let survivor = *world.servers.keys().next().unwrap();
     world.finish(world.client(survivor).set(&Path::root(), "new", None)).unwrap();
     let start = world.now();
-    world.finish(watcher.next_async()).unwrap().unwrap();
+    world.finish(watcher.next()).unwrap().unwrap();
     assert!(world.now() - start <= SECOND / 2, "{:?}", world.now() - start);
 }
 

@@ -125,7 +125,7 @@ fn write_and_settle(brokers: &BTreeMap<usize, Broker>, value: &'static str) {
     let root = Path::new("/assigned").unwrap();
     wait::until_ok("one broker for each topic", || -> Outcome {
         let mut expected = BTreeMap::<String, BTreeMap<String, Bytes>>::new();
-        for child in service.scan(List::of(root.clone()).recursive()).wait()? {
+        for child in service.scan(List::of(root.clone()).recursive()).wait()?.blocking() {
             if let Some((broker, topic)) = assignment(&child?.path(&root)?) {
                 expected.entry(broker.into()).or_default().insert(topic.into(), value.into());
             }

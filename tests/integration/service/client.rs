@@ -45,7 +45,7 @@ fn the_past_has_earlier_values_and_an_idle_watch_reports_progress() {
     // `/idle` never changes, so the answer is an empty batch with the zxid that the watch has
     // reached.
     watcher.ask_progress();
-    let progress = sim.wait(watcher.next_async()).unwrap().unwrap();
+    let progress = sim.wait(watcher.next()).unwrap().unwrap();
     assert!(progress.events.is_empty() && progress.zxid >= new.zxid);
 }
 

@@ -311,7 +311,7 @@ fn a_view_after_an_event_has_it() {
     for n in 0..200 {
         let path = format!("/a/{n}").parse().unwrap();
         drop(client.create(&path, "", CreateMode::Persistent));
-        let seen = watcher.next().unwrap().unwrap().zxid;
+        let seen = watcher.blocking().next().unwrap().unwrap().zxid;
         older += u32::from(client.view().wait().unwrap().zxid() < seen);
         thread::sleep(Duration::from_millis(5));
     }

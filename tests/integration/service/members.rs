@@ -209,7 +209,7 @@ fn a_watch_right_after_a_restart_has_the_data_and_reports_only_new_changes() {
     let mut watcher = restarted.client().watch(topics, None).wait().unwrap();
     assert!(watcher.view().read(&"/topics/old".parse().unwrap()).is_ok());
     wait::until_ok("a write", || members[0].put("/topics/new", "").wait());
-    assert_eq!(watcher.next().unwrap().unwrap().events[0].path.as_str(), "/topics/new");
+    assert_eq!(watcher.blocking().next().unwrap().unwrap().events[0].path.as_str(), "/topics/new");
 }
 
 #[test]

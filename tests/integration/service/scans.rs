@@ -35,7 +35,7 @@ fn subtree() -> List {
 /// Reads the rest of a scan, and returns the name and data of each znode.
 fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>, Error> {
     let mut found = Vec::new();
-    while let Some(child) = sim.wait(scan.next_async()) {
+    while let Some(child) = sim.wait(scan.next()) {
         found.push(child.map(|child| (child.name, child.data))?);
     }
     Ok(found)
@@ -71,7 +71,7 @@ fn a_scan_is_one_snapshot_in_tree_order_and_a_watch_continues_it() {
 
         let watch = service.client().watch(Filter::Subtree(path("/kv")), Some(zxid));
         let mut watcher = sim.wait(watch).unwrap();
-        let first = sim.wait(watcher.next_async()).unwrap().unwrap();
+        let first = sim.wait(watcher.next()).unwrap().unwrap();
         // The first change after the snapshot has deleted `b`, `b/c` and `b/c/d`.
         assert_eq!((first.zxid, first.events.len()), (deleted.zxid, 3));
     });
@@ -92,11 +92,10 @@ fn a_scan_outlasts_the_history_but_not_a_long_pause() {
 
         // The snapshot expires. The first page of two znodes has arrived, so the third read fails.
         sim.run_for(65 * SECOND);
-        let error =
-            [(); 3].map(|()| sim.wait(paused.next_async()).unwrap())[2].clone().unwrap_err();
+        let error = [(); 3].map(|()| sim.wait(paused.next()).unwrap())[2].clone().unwrap_err();
         assert_eq!(error.op(), Some(&OpError::ScanExpired { zxid: paused.zxid() }));
         assert!(error.is_transient());
-        assert_eq!(sim.wait(paused.next_async()), None);
+        assert_eq!(sim.wait(paused.next()), None);
     }
 }
 
@@ -203,7 +202,7 @@ fn a_scan_ends_at_its_limit_and_its_znodes_have_paths() {
             assert_eq!(finish(&mut sim, scan).unwrap().len(), count);
         }
         let mut scan = sim.wait(service.scan(subtree().after("a"))).unwrap();
-        let znode = sim.wait(scan.next_async()).unwrap().unwrap();
+        let znode = sim.wait(scan.next()).unwrap().unwrap();
         assert_eq!(znode.path(&path("/kv")), String::from("/kv/a/z").try_into());
     });
 }
@@ -229,7 +228,7 @@ fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
         for _ in 0..1_030 {
             drop(scan(&mut sim, subtree()));
             let mut limited = scan(&mut sim, subtree().scan_limit(1));
-            sim.wait(limited.next_async()).unwrap().unwrap();
+            sim.wait(limited.next()).unwrap().unwrap();
             finished.push(limited);
         }
         assert!(sim.cluster.now() - start < 50 * SECOND, "the slow scan must not be idle");
@@ -279,14 +278,14 @@ fn a_remote_scan_keeps_its_snapshot_while_every_member_restarts() {
     let cluster = TestCluster::start(3).wait().unwrap();
     let client = cluster.connect().start().unwrap();
     client.txn(put_all(numbered(20), "old")).wait().unwrap();
-    let scan = client.scan(subtree(), Consistency::Linearizable).wait().unwrap();
+    let mut scan = client.scan(subtree(), Consistency::Linearizable).wait().unwrap();
     client.txn(put_all(numbered(30), "new")).wait().unwrap();
     // A restart drops the snapshots that a member keeps. It must then derive that of the scan from
     // its history.
     for index in 0..3 {
         cluster.restart(index).wait().unwrap().ready().wait().unwrap();
     }
-    let found: Vec<_> = scan.map(|child| child.unwrap().data).collect();
+    let found: Vec<_> = scan.blocking().map(|child| child.unwrap().data).collect();
     assert_eq!(found, vec![value("old"); 20]);
 }
 

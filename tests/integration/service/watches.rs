@@ -39,7 +39,7 @@ fn a_watch_starts_from_before_a_transaction_that_exceeds_the_history() {
         sim.wait(service.delete_in_steps(elsewhere)).unwrap();
         let watch = || service.client().watch(Filter::Children(path("/config")), Some(scan.zxid()));
         let mut watcher = sim.wait(watch()).unwrap().without_view();
-        let changes = sim.wait(watcher.next_async()).unwrap().unwrap();
+        let changes = sim.wait(watcher.next()).unwrap().unwrap();
         assert_eq!(changes.events[0].path, path("/config/before"));
 
         // The member keeps the large transaction only for the request timeout of 10 s.
@@ -62,7 +62,7 @@ fn a_watch_without_credit_gets_a_transaction_that_exceeds_the_history() {
             .into_iter()
             .for_each(|deletion| assert_eq!(sim.wait(deletion).unwrap().nodes, 300));
         for _ in 0..2 {
-            assert_eq!(sim.wait(watcher.next_async()).unwrap().unwrap().events.len(), 300);
+            assert_eq!(sim.wait(watcher.next()).unwrap().unwrap().events.len(), 300);
         }
     }
 }

@@ -129,7 +129,7 @@ fn list(session: Session, list: List) -> Wait {
 fn watch(client: &Client, path: Path, id: String) -> Wait {
     let watch = client.watch(Filter::Subtree(path), None);
     Box::new(move || {
-        for changes in watch.wait()?.without_view() {
+        for changes in watch.wait()?.without_view().blocking() {
             for event in changes?.events {
                 println!("{id}event {:?} {} zxid={}", event.kind, event.path, event.zxid);
             }

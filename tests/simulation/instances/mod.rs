@@ -72,7 +72,7 @@ impl World {
             .seed(seed)
             .machines(MachineKind::Member)
             .nodes(founders as u64)
-            .application(move |machine| shared.start(machine));
+            .polled_application(move |machine| shared.start(machine));
         let mut cluster = builder.build().expect("the defaults are valid");
         for _ in founders..size {
             cluster.join();

@@ -314,7 +314,7 @@ impl Swarm {
                     options.fast_takeover.into_iter().fold(config, ConfigBuilder::fast_takeover);
                 limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
             })
-            .application(move |node| Workloads {
+            .polled_application(move |node| Workloads {
                 core: Worker::new(node, Rc::clone(&worker_journal)),
                 service: applications.application(node),
                 probe: probes.borrow_mut().probe(node),

@@ -104,7 +104,7 @@ impl ScanWorkload {
         };
         let zxid = scan.zxid();
         let result = loop {
-            let next = pin!(scan.next_async()).poll(&mut Context::from_waker(Waker::noop()));
+            let next = pin!(scan.next()).poll(&mut Context::from_waker(Waker::noop()));
             match next {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Some(Ok(child))) => scanning.found.push(child),

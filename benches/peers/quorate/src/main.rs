@@ -57,7 +57,7 @@ impl load::Member for Quorate {
         let watch = self.member.client().watch(Filter::Subtree(self.paths[0].clone()), None);
         let mut watcher = watch.await.unwrap().without_view();
         tokio::spawn(async move {
-            while let Some(Ok(changes)) = watcher.next_async().await {
+            while let Some(Ok(changes)) = watcher.next().await {
                 if !changes.events.is_empty() && arrivals.send(Instant::now()).is_err() {
                     break;
                 }

@@ -7,7 +7,6 @@
 
 mod assignment;
 mod erased;
-mod failure;
 mod groups;
 mod key;
 mod member;
@@ -25,9 +24,7 @@ use futures_util::TryFutureExt;
 
 use self::erased::{BoxedJob, ResultSlot};
 pub(in crate::service) use self::groups::Groups;
-pub use self::{
-    assignment::Assignment, failure::PartitionFailure, key::partition_of, strategy::Group,
-};
+pub use self::{assignment::Assignment, key::partition_of, strategy::Group};
 use super::{
     check_range,
     definition::{Size, conflict},
@@ -36,9 +33,7 @@ use crate::{
     client::{Completion, Error},
     path::Path,
     service::operating::Part,
-    service::{
-        FailurePolicy, Followed, JobOutput, Operation, Service, Term, parse_path, writer::Writer,
-    },
+    service::{Followed, JobOutput, Operation, Service, Term, parse_path, writer::Writer},
     task::guarded_bytes,
 };
 
@@ -262,8 +257,6 @@ pub struct Partitioning {
     notice: Duration,
     /// `None` for the default strategy.
     strategy: Option<Arc<Strategy>>,
-    /// A failure policy that replaces that of the service.
-    on_failure: Option<FailurePolicy>,
 }
 
 type Strategy = dyn Fn(&Group) -> Vec<usize> + Send + Sync;
@@ -277,7 +270,6 @@ impl Partitioning {
             identity: Bytes::new(),
             notice: Duration::from_secs(5),
             strategy: None,
-            on_failure: None,
         }
     }
 
@@ -301,30 +293,6 @@ impl Partitioning {
     /// never ends the jobs of another because they share an identity.
     pub fn identity(self, identity: impl Into<Bytes>) -> Self {
         Self { identity: guarded_bytes(identity.into()), ..self }
-    }
-
-    /// Restarts a job that fails, or that returns without having been asked to stop, instead of
-    /// ending the call. The other jobs keep running. This is a [`FailurePolicy`] for this call
-    /// alone, and replaces that of [the service](Service::with_failure_policy).
-    ///
-    /// The partition has no owner during the delay, which doubles from 100 ms to 30 s with each
-    /// [consecutive failure](PartitionFailure::failures). The job then gets a new term. Its output
-    /// is discarded, so pass an error to [`Term::fail`]. `report` is called for each failure, and
-    /// must not block.
-    ///
-    /// A partition that keeps failing stays on its instance. If the cause is local, stop the
-    /// instance or close its service.
-    ///
-    /// ```
-    /// use quorate::service::Partitioning;
-    /// let shards = Partitioning::new(32).restart_on_failure(|failure| eprintln!("{failure}"));
-    /// ```
-    #[doc(alias = "supervise")]
-    pub fn restart_on_failure(
-        self,
-        report: impl Fn(&PartitionFailure) + Send + Sync + 'static,
-    ) -> Self {
-        Self { on_failure: Some(PartitionFailure::policy(report)), ..self }
     }
 
     /// Sets the time that a job has to save its progress before its partition moves. The default is

@@ -335,7 +335,7 @@ impl Task {
 
         // Any result of the watch ends the wait. Until then, each timeout of the wait polls the
         // other two conditions: the count of deleted places, and a change of the limit.
-        while watcher.next_async().until(self.client.sleep(MILESTONE_INTERVAL)).await.is_err() {
+        while watcher.next().until(self.client.sleep(MILESTONE_INTERVAL)).await.is_err() {
             let mutex = self.client.exists(&self.znodes.mutex, Consistency::Local);
             let stored = self.client.exists(&self.znodes.definition.path, Consistency::Local);
             let is_reached =

@@ -546,7 +546,7 @@ fn a_queue_is_never_seen_without_the_claim_and_its_placeholder() {
     let watch = pair.fleet.client(2).watch(crate::op::Filter::Subtree(path("/lock")), None);
     let mut watcher = pair.fleet.wait(watch).unwrap();
     let _eviction = pair.evict();
-    let changes = pair.fleet.wait(async move { watcher.next_async().await }).unwrap().unwrap();
+    let changes = pair.fleet.wait(async move { watcher.next().await }).unwrap().unwrap();
     // The first event creates the placeholder, whose name has this text, before the claim is
     // deleted.
     let first = format!("{:?}", changes.events[0]);

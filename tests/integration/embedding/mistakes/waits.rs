@@ -62,7 +62,7 @@ fn a_blocking_call_on_the_thread_of_the_loop_panics_with_the_cause() {
         let mut host = open();
         let watch = host.client().watch(Filter::Node(Path::root()), None);
         turn_until(&mut host, |_| watch.is_done());
-        watch.wait().unwrap().next();
+        watch.wait().unwrap().blocking().next();
     };
     let worker = || {
         // `usize::MAX` means that the transport has no limit on the size of a message.
@@ -106,7 +106,7 @@ fn a_thread_that_has_handed_the_host_over_may_block_for_any_time() {
             client.set(&Path::root(), "x", None).wait().unwrap();
             is_done.store(true, Relaxed);
         });
-        watcher.next().unwrap().unwrap();
+        watcher.blocking().next().unwrap().unwrap();
     });
 }
 

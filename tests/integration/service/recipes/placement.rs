@@ -10,6 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use quorate::{
     Error, Member, NodeId, Service,
+    service::FailurePolicy,
     service::{Group, Partitioning, Term, partition_of},
 };
 use tokio::sync::mpsc;
@@ -148,8 +149,8 @@ fn a_failed_partition_is_restarted_alone_with_backoff() {
         let failures = Log::new();
         let starts = Log::new();
         let reported = failures.clone();
-        let options =
-            Partitioning::new(3).restart_on_failure(move |failure| reported.push(failure.clone()));
+        let policy = FailurePolicy::restart(move |failure| reported.push(failure.clone()));
+        let service = service.with_failure_policy(policy);
         let log = starts.clone();
         let job = move |partition, term: Term| async move {
             log.push(partition);
@@ -161,7 +162,7 @@ fn a_failed_partition_is_restarted_alone_with_backoff() {
                 _ => term.stopping().await,
             }
         };
-        let call = sim.spawn(service.partitions("/ingest", options, job));
+        let call = sim.spawn(service.partitions("/ingest", 3, job));
         sim.run_until(|| failures.entries().len() == 3);
         assert!(service.partition_term("/ingest", 1).is_none());
         sim.run_for(SECOND);
@@ -174,7 +175,7 @@ fn a_failed_partition_is_restarted_alone_with_backoff() {
             "returned without notice (failure 2; it restarts in 200ms)",
             "panicked: a bad record (failure 3; it restarts in 400ms)",
         ];
-        assert_eq!(reports, expected.map(|end| format!("the job of partition 1 {end}")));
+        assert_eq!(reports, expected.map(|end| format!("the job of partition 1 of /ingest {end}")));
     });
 }
 

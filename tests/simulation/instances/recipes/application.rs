@@ -170,9 +170,9 @@ impl Caller {
         self.observed.lock().is_blocking = true;
         // The call is not polled meanwhile, as if the job blocked its thread.
         let mut states = term.states();
-        while matches!(states.next_async().await, Some(LeaseState::Held { .. })) {}
+        while matches!(states.next().await, Some(LeaseState::Held { .. })) {}
         // The loop has ended at the suspension, and the next state is the renewal.
-        states.next_async().await;
+        states.next().await;
         has_given_up.set(true);
         if call.await != Err(Error::LockLost) {
             self.fail("a job that gave up its work counts as complete");

@@ -370,7 +370,7 @@ impl Scenario {
             .commit_latency(COMMIT)
             .bandwidth(self.megabits * 1_000_000)
             .round_trips(move |_, _| self.round_trip)
-            .application(move |machine| self.programs(machine, &shared, &sockets));
+            .polled_application(move |machine| self.programs(machine, &shared, &sockets));
         let mut cluster = builder.build().expect("the defaults are valid");
         cluster.client_machines = self.clients;
         cluster.zookeeper = Some(streams);

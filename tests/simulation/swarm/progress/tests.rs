@@ -22,7 +22,7 @@ fn probed_with(bounds: Bounds, builder: Builder) -> (Cluster, Rc<RefCell<Progres
     let probes = Rc::clone(&progress);
     let checked = Rc::clone(&progress);
     let builder = builder
-        .application(move |node| probes.borrow_mut().probe(node))
+        .polled_application(move |node| probes.borrow_mut().probe(node))
         .invariants(move |cluster| checked.borrow_mut().observe(cluster));
     (builder.build().expect("a valid configuration"), progress)
 }

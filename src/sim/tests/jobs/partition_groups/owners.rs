@@ -27,8 +27,11 @@ fn a_join_a_plan_or_a_release_that_is_denied_ends_a_call() {
         ("/group/owners", Rights::READ | Rights::CREATE, true, false),
     ] {
         let mut scene = Scene::single();
-        let options = if has_policy { named("a").restart_on_failure(|_| {}) } else { named("a") };
-        let first = Instance::start(&mut scene, options);
+        let mut service = scene.service(0);
+        if has_policy {
+            service = service.with_failure_policy(crate::service::FailurePolicy::restart(|_| {}));
+        }
+        let first = Instance::join(&mut scene, &service, "/group", named("a"));
         scene.set_rights(path, rights);
         let second = Instance::start(&mut scene, named("b"));
         scene.fleet.run_for(SECOND);
