@@ -76,7 +76,7 @@ case $target in
     exchange
     ;;
 x86_64-*-linux-* | i686-*-linux-*)
-    cargo build "${packages[@]}" --example zookeeper_server --example returning_worker
+    cargo build "${packages[@]}" --example returning_worker
     BUILT_EXAMPLES=$(realpath "$output/$target/debug/examples")
     export BUILT_EXAMPLES
     if [ ${#filters[@]} -eq 0 ]; then

@@ -9,8 +9,7 @@ processes() {
 chaos() {
     command -v python3 >/dev/null || missing "Python 3.10" "apt-get install python3"
     python3 -B tests/chaos/test_history.py
-    build_checked --example chaos_worker --example readme_cluster --example zookeeper_server \
-        --bin service --bin quorate
+    build_checked --example chaos_worker --example readme_cluster --bin service --bin quorate
     tests/chaos/run.py "$@"
 }
 

@@ -4,7 +4,7 @@
 //! `cargo bench --features zookeeper --bench zookeeper -- [--quick] [--json FILE] [--dir DIR]
 //! [--only SCENARIO,..] [--server PROGRAM] [--ours] [--tls] [--beside PROGRAM [--rounds N]]`
 //!
-//! `--server` selects another build of `tools/zookeeper_server`, and `--ours` skips Apache
+//! `--server` selects another build of the `quorate` program, and `--ours` skips Apache
 //! ZooKeeper. `--tls` uses TLS on all connections, and also skips Apache ZooKeeper.
 //! `--isolation` runs other scenarios, in which one client overloads the servers.
 

@@ -11,13 +11,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::{example::executable, ports};
+use testkit::{example::command_line, ports};
 
 use crate::{clients::Clients, connection, narrow};
 
 /// A server implementation.
 pub(crate) enum Software {
-    /// This build of `tools/zookeeper_server`.
+    /// This build of the `quorate` program.
     Ours(PathBuf),
     /// Debian's Apache ZooKeeper, with its class path.
     Apache(String),
@@ -37,7 +37,7 @@ pub(crate) fn ours(given: Option<&Path>) -> Result<Software, Box<dyn Error>> {
     if let Some(program) = given {
         return Ok(Software::Ours(program.to_owned()));
     }
-    Ok(Software::Ours(executable("zookeeper_server")))
+    Ok(Software::Ours(command_line()))
 }
 
 /// Returns Apache ZooKeeper, if Java and Debian's packages are installed.
@@ -208,6 +208,7 @@ fn our_command(
     let [client, ..] = ports[id - 1];
     let peers = ports.iter().enumerate().map(|(n, it)| format!("{}=127.0.0.1:{}", n + 1, it[1]));
     let mut command = Command::new(program);
+    command.arg("serve");
     command
         .args(["--id", &id.to_string(), "--client", &format!("127.0.0.1:{client}")])
         .args(["--peer", &format!("127.0.0.1:{peer}")])

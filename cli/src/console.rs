@@ -1,8 +1,5 @@
 //! Messages for the operator. They are escaped for a terminal, and a closed stream never causes a
 //! panic. After [`detach`], printing never blocks either.
-//!
-//! `tools/zookeeper_server` and `tools/import` include this module, so it uses nothing else of the
-//! command line.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},

@@ -1,6 +1,4 @@
 //! Reads files and standard input up to a limit, so that a wrong path cannot exhaust the memory.
-//!
-//! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line.
 
 use std::{
     fs::File,

@@ -169,7 +169,8 @@ def slow_dns(world):
     (servers[1].data / "initialize").touch()
     for number, machine in servers.items():
         machine.spawn(
-            world.program("server"), "--id", number, "--data", machine.data, "--peers", peers,
+            world.program("quorate"), "serve",
+            "--id", number, "--data", machine.data, "--peers", peers,
             "--peer", f"{machine.ip}:{MEMBER_PORT}", "--client", f"{machine.ip}:2181",
             "--secret-file", world.environment["SECRET_FILE"])
 

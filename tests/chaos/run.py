@@ -16,8 +16,7 @@ Needs root, Linux, iproute2, nftables, util-linux, curl, a C compiler, vde-switc
 for latency, and the programs that this command builds:
 
     cargo build --profile checked --workspace --all-features \\
-        --example chaos_worker --example readme_cluster --example zookeeper_server \\
-        --bin service --bin quorate
+        --example chaos_worker --example readme_cluster --bin service --bin quorate
 
 The scenario complete_service needs this one:
 
@@ -52,7 +51,6 @@ GROUPS = {"deploying": deploying.SCENARIOS, "regressions": regressions.SCENARIOS
 SCENARIOS = {it.__name__: it for group in GROUPS.values() for it in group}
 PROGRAMS = {
     "worker": "checked/examples/chaos_worker",
-    "server": "checked/examples/zookeeper_server",
     "service": "checked/service",
     "quorate": "checked/quorate",
     "readme": "checked/examples/readme_cluster",

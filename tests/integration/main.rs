@@ -10,9 +10,6 @@ mod cost;
 mod embedding;
 mod executor;
 mod known_bugs;
-// The cases of these tests have Unix paths.
-#[cfg(all(unix, feature = "zookeeper"))]
-mod options;
 mod ports;
 mod power_cut;
 mod remote;
@@ -22,6 +19,3 @@ mod service;
 mod storage;
 #[cfg(feature = "zookeeper")]
 mod zookeeper_listener;
-// These tests stop servers with signals.
-#[cfg(all(unix, feature = "zookeeper"))]
-mod zookeeper_server;

@@ -13,5 +13,3 @@ mod member;
 mod proxy;
 #[cfg(all(unix, feature = "sim"))]
 mod remote_client;
-#[cfg(feature = "tls")]
-mod trust;

@@ -2,7 +2,7 @@
 //! crate's own clients.
 //!
 //! Most connect over loopback to the `zookeeper::Listener`s of three members in this process. The
-//! module `options` starts `tools/zookeeper_server` instead. `tests/interop` has tests with other
+//! module `options` starts `quorate serve` instead. `tests/interop` has tests with other
 //! clients.
 #![allow(clippy::disallowed_methods)] // real clocks
 

@@ -1,4 +1,4 @@
-//! `tools/import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
+//! `quorate import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
 //!
 //! `tests/interop/files.py` makes the writes whose results `check` expects. A test copies some of
 //! the files, and imports them into a running cluster through the ZooKeeper listener of a member.
@@ -133,8 +133,8 @@ fn names(folder: &TempDir) -> Vec<String> {
 }
 
 fn import(data: &Directory, to: &str, options: &[&str]) -> Output {
-    let import = Command::new(example::executable("import"))
-        .args(["--to", to, "--from-data"])
+    let import = Command::new(example::command_line())
+        .args(["import", "--to", to, "--from-data"])
         .arg(data)
         .args(options)
         .output();

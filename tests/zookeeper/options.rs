@@ -1,4 +1,4 @@
-//! The effects of the options of `tools/zookeeper_server`, as a ZooKeeper client sees them.
+//! The effects of the options of `quorate serve`, as a ZooKeeper client sees them.
 //!
 //! Each `Server` is a process on loopback. The digest that the tests pass is that of the superuser
 //! `super` with the password `test`. A quota is set as in ZooKeeper, by creating `zookeeper_limits`
@@ -236,7 +236,8 @@ impl Server {
     }
 
     fn start_with(arguments: &[&str], data: TempDir) -> Self {
-        let mut child = Command::new(example::executable("zookeeper_server"))
+        let mut child = Command::new(example::command_line())
+            .arg("serve")
             .args(["--client", "127.0.0.1:0"])
             .args(arguments)
             .arg("--data")

@@ -2,8 +2,6 @@
 //!
 //! Only znodes that are missing or differ are written, so a second run resumes an interrupted
 //! import and picks up later changes. `cli/docs/zookeeper.md` lists what is preserved.
-//!
-//! `tools/import` includes this module, so it uses only `console` of the command line.
 
 pub(crate) mod answer;
 mod client;

@@ -57,3 +57,41 @@ pub(crate) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// The name of a new pod does not resolve at once, and may first resolve to its predecessor.
+    #[test]
+    fn a_server_waits_for_its_own_name() {
+        let (asked, here) = (Cell::new(0), SocketAddr::from(([127, 0, 0, 1], 7001)));
+        // The first lookup fails, the second gives the old pod's address, and the third this one's.
+        let look_up = |_: &str| match asked.replace(asked.get() + 1) {
+            0 => Err(io::Error::other("it is not known")),
+            1 => Ok(vec![SocketAddr::from(([192, 0, 2, 1], 7001))]),
+            _ => Ok(vec![here]),
+        };
+        let bind = |found: &[SocketAddr]| match found {
+            [found] if *found == here => Ok(*found),
+            _ => Err(io::ErrorKind::AddrNotAvailable.into()),
+        };
+        let stop = AtomicBool::new(false);
+        let bound = listen(("--peer", "pod-1:7001"), &stop, look_up, bind);
+        assert_eq!((bound, asked.get()), (Ok(here), 3));
+
+        // Errors that waiting cannot fix are reported at once: a port that is in use, and a literal
+        // address of another machine.
+        let taken = |_: &[_]| Err::<(), _>(io::ErrorKind::AddrInUse.into());
+        let refused = listen(("--peer", "pod-1:7001"), &stop, look_up, taken);
+        assert!(refused.is_err_and(|it| it.starts_with("--peer pod-1:7001: ")));
+        let away = |_: &[_]| Err::<(), _>(io::ErrorKind::AddrNotAvailable.into());
+        let refused = listen(("--peer", "192.0.2.1:1"), &stop, super::look_up, away);
+        assert!(refused.is_err_and(|it| it.starts_with("--peer 192.0.2.1:1: ")));
+        // A server that has been told to stop fails, although its address could be bound.
+        let stop = AtomicBool::new(true);
+        assert!(listen(("--peer", "pod-1:7001"), &stop, look_up, bind).is_err());
+    }
+}

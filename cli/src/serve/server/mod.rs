@@ -1,8 +1,5 @@
 //! The server's startup, main loop and shutdown.
 //!
-//! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line
-//! but `console` and `input`.
-//!
 //! A server may run several members in turn. The [`Supervisor`] decides that, and this module
 //! carries it out (docs/design/identity.md, "Servers that lose their store").
 
@@ -55,7 +52,6 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 pub(crate) type RecordedAddresses = BTreeMap<NodeId, ServerAddress>;
 /// The state of a running member.
 #[derive(Clone, Copy)]
-#[allow(dead_code, reason = "`tools/zookeeper_server` observes nothing")]
 pub(crate) struct Observation<'a> {
     pub(crate) status: &'a Status,
     pub(crate) recorded: &'a RecordedAddresses,

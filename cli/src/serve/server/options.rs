@@ -163,7 +163,6 @@ pub(crate) struct ZooCfgSettings {
     /// The path of `zoo.cfg`.
     pub(crate) file: Option<PathBuf>,
     /// The `dynamicConfigFile`, which has the `server.N` lines.
-    #[allow(dead_code, reason = "`tools/zookeeper_server` reads no `zoo.cfg`")]
     pub(crate) dynamic_file: Option<PathBuf>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) data_log_dir: Option<PathBuf>,

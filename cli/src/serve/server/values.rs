@@ -86,3 +86,78 @@ pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String
         _ => Err(format!("{option} must be a single HOST:PORT, not `{text}`")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_taken_as_they_are_typed_and_refused_by_name() {
+        for (typed, ms) in [
+            ("2000", 2_000),
+            (" 2_000 ms ", 2_000),
+            ("2s", 2_000),
+            ("1.5 s", 1_500),
+            ("10 min", 600_000),
+            ("1H", 3_600_000),
+            ("2 days", 172_800_000),
+            ("0", 0),
+        ] {
+            assert_eq!(duration("--a", typed), Ok(Duration::from_millis(ms)), "{typed}");
+        }
+        for typed in ["", "s", "2 ticks", "-1", "1,5 s", "0.5", "nan", "1e3", "2s3", "2000 2"] {
+            let refused = duration("--a", typed).expect_err(typed);
+            assert!(
+                refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
+                "{refused}"
+            );
+        }
+        assert_eq!(number("--a", " 10_000 "), Ok(10_000_u32));
+        for typed in ["", "1,000", "-1", "1.5", "x", "99999999999"] {
+            let refused = number::<u32>("--a", typed).expect_err(typed);
+            assert!(
+                refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
+                "{refused}"
+            );
+        }
+        for typed in ["localhost:2181", " 10.0.0.1:2181 ", "[::1]:2181", "zk-1.zk.svc:0"] {
+            assert_eq!(address("--a", typed), Ok(typed.trim()));
+        }
+        for typed in ["", "2181", ":2181", "a", "a:", "a:b", "a:1,b:2", "http://a:1", "a:70000"] {
+            let refused = address("--a", typed).expect_err(typed);
+            assert!(
+                refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
+                "{refused}"
+            );
+        }
+    }
+
+    #[test]
+    fn sizes_and_switches_are_taken_as_they_are_typed() {
+        for (typed, bytes) in
+            [("4194304", 4 << 20), (" 4M", 4 << 20), ("4 MiB", 4 << 20), ("512k", 512 << 10)]
+        {
+            assert_eq!(size("--a", typed), Ok(bytes), "{typed}");
+        }
+        // A size is a positive whole number, and its largest unit is the MiB.
+        for typed in ["", "0", "M", "4G", "1.5M", "-1", "99999999999999999999"] {
+            let refused = size("--a", typed).expect_err(typed);
+            assert!(
+                refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
+                "{refused}"
+            );
+        }
+        for (typed, wanted) in
+            [("yes", true), (" Yes", true), ("true", true), ("no", false), ("off", false)]
+        {
+            assert_eq!(yes("--a", typed), Ok(wanted), "{typed}");
+        }
+        for typed in ["", "maybe", "2"] {
+            let refused = yes("--a", typed).expect_err(typed);
+            assert!(
+                refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
+                "{refused}"
+            );
+        }
+    }
+}

@@ -5,14 +5,19 @@
 
 mod data;
 mod ensemble;
+mod flags;
 mod founding;
 mod growth;
 mod http;
 // These tests use signals and `ulimit`.
 #[cfg(unix)]
 mod process;
+#[cfg(unix)]
+mod sigterm;
 #[cfg(feature = "tls")]
 mod tls;
+#[cfg(feature = "tls")]
+mod trust;
 
 use std::{
     collections::BTreeMap,

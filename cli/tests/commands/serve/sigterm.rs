@@ -1,16 +1,14 @@
-//! `tools/zookeeper_server` as a process: it serves soon after its start, and on SIGTERM it answers
-//! every request that it has accepted.
+//! A server serves soon after its start, and on SIGTERM answers every request that it has accepted.
 //!
 //! Several clients pipeline creates over plain sockets while the server stops. After a restart, the
 //! tree must have exactly the znodes whose creation was acknowledged.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real process")]
 
 use std::{
     collections::BTreeSet,
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{Shutdown, SocketAddr, TcpStream},
     path::Path,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ExitStatus, Stdio},
     thread,
 };
 
@@ -19,14 +17,13 @@ use quorate::internal::zookeeper::{
     WatchedRequest,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use testkit::{example, wait};
+use testkit::wait;
 
 #[test]
 #[ignore = "slow"]
 fn a_sigterm_lets_it_answer_what_it_has_taken() {
-    let executable = example::executable("zookeeper_server");
     let data = tempfile::tempdir().expect("a folder");
-    let server = Server::start(&executable, data.path());
+    let server = Server::start(data.path());
     let clients: Vec<_> = (0..CLIENTS).map(|_| server.connect()).collect();
     let clients: Vec<_> = (0..CLIENTS)
         .zip(clients)
@@ -44,7 +41,7 @@ fn a_sigterm_lets_it_answer_what_it_has_taken() {
         assert!(answered > 0, "requests of client {client} were under way");
         acknowledged.extend((1..=answered).map(|number| name(client, number)));
     }
-    let server = Server::start(&executable, data.path());
+    let server = Server::start(data.path());
     let mut found = server.children();
     // The server creates `/zookeeper` itself.
     assert!(found.remove("zookeeper"));
@@ -64,8 +61,9 @@ struct Server {
 impl Server {
     /// Starts the server, and waits until it serves. It has no address for peers, so it must not
     /// spend time listening for an existing cluster first.
-    fn start(executable: &Path, data: &Path) -> Self {
-        let child = Command::new(executable)
+    fn start(data: &Path) -> Self {
+        let child = crate::quorate()
+            .arg("serve")
             .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
             .arg(data)
             .stdin(Stdio::null())

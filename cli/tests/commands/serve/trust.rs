@@ -1,24 +1,22 @@
 //! Servers that authenticate each other with certificates and a secret, while they are killed and
 //! their certificates are replaced.
 //!
-//! Each is a process of `tools/zookeeper_server`. A certificate for 2021 has expired, and a
-//! member's must have the name `member.zookeeper`.
+//! A certificate for 2021 has expired, and a member's must have the name `member.zookeeper`.
 
 use std::{
     fs,
     io::{Read as _, Write as _},
     net::TcpStream,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     thread,
     time::Duration,
 };
 
-use testkit::{certificates::Authority, example::executable, ports, wait};
+use testkit::{certificates::Authority, ports, wait};
 
 /// Three servers; dropping it kills them.
 struct Servers {
-    program: PathBuf,
     data: tempfile::TempDir,
     /// Each server's address for ZooKeeper clients.
     clients: Vec<String>,
@@ -30,7 +28,6 @@ struct Servers {
 impl Servers {
     fn new() -> Self {
         Self {
-            program: executable("zookeeper_server"),
             data: tempfile::tempdir().expect("a directory"),
             clients: ports::addresses::<3>().to_vec(),
             members: ports::addresses::<3>().to_vec(),
@@ -41,7 +38,8 @@ impl Servers {
     /// Starts a server with these certificate files, on the data directory named `data`.
     fn start(&mut self, member: usize, data: &str, [certificate, key, authorities]: &[PathBuf; 3]) {
         let peers: Vec<_> = (1..).zip(&self.members).map(|(id, at)| format!("{id}={at}")).collect();
-        let child = Command::new(&self.program)
+        let child = crate::quorate()
+            .arg("serve")
             .args(["--id", &(member + 1).to_string(), "--client", &self.clients[member]])
             .args(["--peer", &self.members[member], "--peers", &peers.join(",")])
             .arg("--data")
