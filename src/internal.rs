@@ -144,6 +144,18 @@ pub fn set_own_address(transport: &crate::tcp::TcpHandle, address: String) {
     transport.set_own_address(address);
 }
 
+/// Returns whether `text` has the form `host:port`.
+#[cfg(feature = "tcp")]
+pub fn is_address(text: &str) -> bool {
+    crate::tcp::is_address(text)
+}
+
+/// Returns whether a secret begins with a byte order mark, which an editor may have added.
+#[cfg(feature = "tcp")]
+pub fn has_byte_order_mark(secret: &crate::tcp::ClusterSecret) -> bool {
+    secret.has_byte_order_mark()
+}
+
 /// Skips the check that this member's own certificate has a member's name.
 #[cfg(feature = "tls-no-provider")]
 pub fn with_unknown_own_name(

@@ -59,60 +59,28 @@ impl Downtime {
     }
 }
 
-/// A wall-clock time as a date and a time of day in UTC. It is displayed as in RFC 3339.
+/// Formats milliseconds since the Unix epoch as in RFC 3339, in UTC.
 #[cfg(feature = "driver")]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct UtcTime {
-    pub(crate) year: u64,
-    /// From 1 to 12.
-    pub(crate) month: u64,
-    pub(crate) day: u64,
-    pub(crate) hour: u64,
-    pub(crate) minute: u64,
-    pub(crate) second: u64,
-    millisecond: u64,
-}
-
-#[cfg(feature = "driver")]
-impl UtcTime {
-    /// Converts milliseconds since the Unix epoch.
-    pub(crate) fn new(unix_ms: u64) -> Self {
-        let seconds = unix_ms / 1000;
-        // This is Howard Hinnant's `civil_from_days`, which has the derivation of the constants.
-        // Years begin in March here, so that a leap day is the last one. Days are counted from 1
-        // March of the year 0, which is 719,468 days before the Unix epoch.
-        let days = unix_ms / 86_400_000 + 719_468;
-        // The calendar repeats after an era of 400 years.
-        let era = days / 146_097;
-        let day_of_era = days % 146_097;
-        // Remove the leap days: one in 4 years, except one in 100, but one in 400.
-        let year =
-            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
-        // From March on, every five months have 153 days. March is 0, and January 10.
-        let month = (5 * day_of_year + 2) / 153;
-        Self {
-            year: era * 400 + year + u64::from(month >= 10),
-            month: (month + 2) % 12 + 1,
-            day: day_of_year - (153 * month + 2) / 5 + 1,
-            hour: seconds / 3600 % 24,
-            minute: seconds / 60 % 60,
-            second: seconds % 60,
-            millisecond: unix_ms % 1000,
-        }
+pub(crate) fn rfc_3339(unix_ms: u64) -> String {
+    if unix_ms > CALENDAR_MS_MAX {
+        return format!("{unix_ms} ms after the Unix epoch");
+    }
+    let time = std::time::UNIX_EPOCH + Duration::from_millis(unix_ms);
+    if unix_ms.is_multiple_of(1000) {
+        humantime::format_rfc3339_seconds(time).to_string()
+    } else {
+        humantime::format_rfc3339_millis(time).to_string()
     }
 }
 
+/// The end of the year 9999, beyond which dates cannot be formatted.
 #[cfg(feature = "driver")]
-impl std::fmt::Display for UtcTime {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { year, month, day, hour, minute, second, millisecond } = self;
-        write!(f, "{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")?;
-        if *millisecond > 0 {
-            write!(f, ".{millisecond:03}")?;
-        }
-        f.write_str("Z")
-    }
+pub(crate) const CALENDAR_MS_MAX: u64 = 253_402_300_799_999;
+
+/// Returns `first`, doubled `times` times. It saturates, so the caller only has to limit it.
+#[cfg(feature = "driver")]
+pub(crate) fn doubled(first: Duration, times: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(times))
 }
 
 /// Converts a duration to microseconds, saturating at about 584,000 years.

@@ -11,7 +11,6 @@
 //! wrong, or if the stride leaves no case to test.
 
 use std::{
-    env,
     io::{self, IsTerminal as _, Write as _},
     process::ExitCode,
     sync::{
@@ -22,6 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::{Parser, value_parser};
 use fixtures::storage::damage::Store;
 use fixtures::storage::points::Stride;
 use fixtures::storage::script::Plan;
@@ -38,14 +38,9 @@ const LARGE: Plan =
 const PARTS: [&str; 3] = ["alone", "follower", "damage"];
 
 fn main() -> ExitCode {
-    let Options { stride, threads, only } = match Options::parse(env::args().skip(1)) {
-        Ok(options) => options,
-        Err(why) => {
-            eprintln!("{why}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let wanted = |part| only.is_none_or(|only| only == part);
+    let Options { every_point, stride, threads, only } = Options::parse();
+    let stride = if every_point { 1 } else { stride };
+    let wanted = |part| only.as_ref().is_none_or(|only| only == part);
     if wanted("alone") {
         crash("one member", ALONE, stride, threads);
     }
@@ -67,45 +62,16 @@ fn main() -> ExitCode {
 }
 
 /// The command line.
+#[derive(Parser)]
 struct Options {
+    #[arg(long)]
+    every_point: bool,
+    #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..))]
     stride: u64,
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     threads: u64,
-    only: Option<&'static str>,
-}
-
-impl Options {
-    /// Rejects every value that would make the program test nothing, or less than was asked.
-    fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
-        let mut options = Self { stride: 20, threads: 2, only: None };
-        let mut is_exhaustive = false;
-        while let Some(name) = words.next() {
-            let mut value = || words.next().unwrap_or_default();
-            match name.as_str() {
-                "--every-point" => is_exhaustive = true,
-                "--stride" => options.stride = parse_count(&name, &value())?,
-                "--threads" => options.threads = parse_count(&name, &value())?,
-                "--only" => options.only = Some(parse_part(&value())?),
-                _ => {
-                    let known = "--every-point, --stride, --threads or --only";
-                    return Err(format!("unknown option {name}: must be {known}"));
-                }
-            }
-        }
-        if is_exhaustive {
-            options.stride = 1;
-        }
-        Ok(options)
-    }
-}
-
-fn parse_count(name: &str, value: &str) -> Result<u64, String> {
-    let count = value.parse().ok().filter(|count| *count > 0);
-    count.ok_or_else(|| format!("invalid {name} {value:?}: must be a positive number"))
-}
-
-fn parse_part(value: &str) -> Result<&'static str, String> {
-    let part = PARTS.into_iter().find(|part| *part == value);
-    part.ok_or_else(|| format!("invalid --only {value:?}: must be one of {}", PARTS.join(", ")))
+    #[arg(long, value_parser = PARTS)]
+    only: Option<String>,
 }
 
 /// Records `plan`, and replays it on segments of 4 KiB with a crash at every `stride`-th boundary,

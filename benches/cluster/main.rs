@@ -20,6 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Parser;
 use fixtures::bench::{
     baseline, cpu, disk, measure,
     table::{self, Row},
@@ -38,16 +39,27 @@ const BENCH: &str = "cluster";
 pub(crate) const VALUE_BYTES: usize = 256;
 pub(crate) const KEYS: usize = 10_000;
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
+    #[arg(long)]
     quick: bool,
     /// The duration of each scenario. The log starts to reuse its files after the first 128 MiB.
+    #[arg(long)]
     seconds: Option<u64>,
+    #[arg(long)]
     json: Option<PathBuf>,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
     /// The scenarios to run, or all of them if this is empty.
+    #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    #[arg(long)]
     storage: Option<String>,
+    #[arg(long)]
     in_flight: Option<usize>,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 /// Three running members and their resources.
@@ -121,7 +133,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     if baseline::compare(&["--dir", env!("CARGO_TARGET_TMPDIR")])? {
         return Ok(());
     }
-    let arguments = arguments()?;
+    let arguments = Arguments::parse();
     let dir = arguments.dir.join(format!("quorate-bench-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
     println!("{}", disk::machine(&dir)?);
@@ -184,40 +196,4 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<Row>, Box<dyn Error>> {
         }
     }
     Ok(rows)
-}
-
-fn arguments() -> Result<Arguments, Box<dyn Error>> {
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let mut this = Arguments {
-        quick: false,
-        seconds: None,
-        json: None,
-        dir,
-        only: Vec::new(),
-        storage: None,
-        in_flight: None,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--quick" => this.quick = true,
-            "--seconds" => {
-                this.seconds = Some(words.next().ok_or("--seconds needs a number")?.parse()?)
-            }
-            "--json" => this.json = Some(words.next().ok_or("--json needs a file")?.into()),
-            "--dir" => this.dir = words.next().ok_or("--dir needs a directory")?.into(),
-            "--only" => {
-                let only = words.next().ok_or("--only needs scenarios")?;
-                this.only = only.split(',').map(|it| it.trim().to_owned()).collect();
-            }
-            "--storage" => this.storage = Some(words.next().ok_or("--storage needs a name")?),
-            "--in-flight" => {
-                let count = words.next().ok_or("--in-flight needs a number")?;
-                this.in_flight = Some(count.parse()?);
-            }
-            "--bench" => {}
-            other => return Err(format!("unknown argument {other}").into()),
-        }
-    }
-    Ok(this)
 }

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use clap::Parser;
 use fixtures::bench::{cpu, members, resident};
 use quorate::{
     Path,
@@ -25,11 +26,19 @@ use quorate::{
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
+    #[arg(long)]
     quick: bool,
+    #[arg(long, default_value_t = 1)]
     minutes: u32,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
+    #[arg(long, value_delimiter = ',', default_value = SCENARIOS, action = clap::ArgAction::Set)]
     only: Vec<String>,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 fn main() -> ExitCode {
@@ -39,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Outcome {
-    let Arguments { quick, minutes, dir, only } = arguments()?;
+    let Arguments { quick, minutes, dir, only, .. } = Arguments::parse();
     let [scenario] = &only[..] else {
         return only.iter().try_for_each(|scenario| in_a_process(scenario));
     };
@@ -62,25 +71,6 @@ fn in_a_process(scenario: &str) -> Outcome {
     let mut command = Command::new(std::env::current_exe()?);
     let status = command.args(std::env::args().skip(1)).args(["--only", scenario]).status()?;
     if status.success() { Ok(()) } else { Err(format!("{scenario} failed: {status}").into()) }
-}
-
-fn arguments() -> Outcome<Arguments> {
-    let list = |text: &str| text.split(',').map(|it| it.trim().to_owned()).collect();
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let mut this = Arguments { quick: false, minutes: 1, dir, only: list(SCENARIOS) };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        match word.as_str() {
-            "--quick" => this.quick = true,
-            "--minutes" => this.minutes = value()?.parse()?,
-            "--dir" => this.dir = value()?.into(),
-            "--only" => this.only = list(&value()?),
-            "--bench" => {}
-            other => return Err(format!("unknown argument {other}").into()),
-        }
-    }
-    Ok(this)
 }
 
 /// Returns the CPU time that the members have used.

@@ -24,13 +24,14 @@ mod tasks;
 
 use std::{
     collections::BTreeMap,
-    env,
     error::Error,
     num::NonZeroUsize,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
+
+use clap::Parser;
 
 use crate::{
     handlers::{Load, Row},
@@ -47,11 +48,19 @@ struct System {
     concurrent: fn(&Path, Load) -> Outcome<Row>,
 }
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
-    window: Duration,
+    #[arg(long)]
+    quick: bool,
+    #[arg(long, value_delimiter = ',', value_parser = SCENARIOS)]
     only: Vec<String>,
-    handlers: Vec<usize>,
+    #[arg(long, value_delimiter = ',', default_value = "1,16,256")]
+    handlers: Vec<NonZeroUsize>,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 fn main() -> ExitCode {
@@ -65,14 +74,14 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Outcome {
-    let arguments = Arguments::parse()?;
+    let arguments = Arguments::parse();
     #[cfg(target_os = "linux")]
     println!("{}\n", fixtures::bench::disk::machine(&arguments.dir)?);
     // It comes first, so that its memory includes nothing of the other scenarios.
     if arguments.includes("idle") {
-        idle::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window)?;
+        idle::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window())?;
     }
-    for &handlers in &arguments.handlers {
+    for handlers in arguments.handlers.iter().map(|count| count.get()) {
         if handlers == 1 {
             measure_single(&arguments)?;
         } else {
@@ -88,7 +97,7 @@ fn measure_single(arguments: &Arguments) -> Outcome {
     for System { name, single, .. } in SYSTEMS {
         if arguments.includes(name) {
             let dir = tempfile::tempdir_in(&arguments.dir)?;
-            let figures = single(dir.path(), arguments.window);
+            let figures = single(dir.path(), arguments.window());
             figures.map_err(|error| format!("{name}: {error}"))?.print(name);
         }
     }
@@ -96,7 +105,7 @@ fn measure_single(arguments: &Arguments) -> Outcome {
 }
 
 fn measure_concurrent(arguments: &Arguments, handlers: usize) -> Outcome {
-    let load = Load { handlers, window: 5 * arguments.window };
+    let load = Load { handlers, window: 5 * arguments.window() };
     let mut rates = BTreeMap::new();
     Row::print_head();
     for System { name, concurrent, .. } in SYSTEMS {
@@ -121,37 +130,8 @@ fn measure_concurrent(arguments: &Arguments, handlers: usize) -> Outcome {
 }
 
 impl Arguments {
-    fn parse() -> Outcome<Self> {
-        let mut arguments = Self {
-            window: Duration::from_secs(3),
-            only: Vec::new(),
-            handlers: vec![1, 16, 256],
-            dir: env!("CARGO_TARGET_TMPDIR").into(),
-        };
-        let mut words = env::args().skip(1);
-        while let Some(word) = words.next() {
-            match word.as_str() {
-                "--bench" => {}
-                "--quick" => arguments.window = Duration::from_secs(1),
-                "--handlers" => {
-                    let counts = words.next().ok_or(USAGE)?;
-                    let counts =
-                        counts.split(',').map(|count| count.parse().map(NonZeroUsize::get));
-                    arguments.handlers = counts.collect::<Result<_, _>>().map_err(|_| USAGE)?;
-                }
-                "--dir" => arguments.dir = words.next().ok_or(USAGE)?.into(),
-                "--only" => {
-                    arguments.only.extend(words.next().ok_or(USAGE)?.split(',').map(String::from));
-                }
-                _ => return Err(format!("unknown option {word}; {USAGE}").into()),
-            }
-        }
-        for name in &arguments.only {
-            if name != "idle" && !SYSTEMS.iter().any(|system| system.name == name) {
-                return Err(format!("unknown scenario {name}; {USAGE}").into());
-            }
-        }
-        Ok(arguments)
+    fn window(&self) -> Duration {
+        Duration::from_secs(if self.quick { 1 } else { 3 })
     }
 
     fn includes(&self, scenario: &str) -> bool {
@@ -168,5 +148,4 @@ const SYSTEMS: [System; 4] = [
 /// A guard against regressions, with room for the noise of a run. It is not the aim, which
 /// benches/README.md has.
 const RATIO_MIN: f64 = 2.5;
-const USAGE: &str = "usage: [--quick] [--only idle,quorate,etcd,zookeeper,postgresql] \
-    [--handlers 1,16,256] [--dir DIR]";
+const SCENARIOS: [&str; 5] = ["idle", "quorate", "etcd", "zookeeper", "postgresql"];

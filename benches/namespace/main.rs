@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Parser;
 use fixtures::bench::{
     baseline, cpu, measure,
     resident::resident_bytes,
@@ -36,12 +37,22 @@ const DIRECTORY: usize = 1_000;
 /// The number of operations that are timed together.
 const BATCH: usize = 64;
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
+    #[arg(long)]
     quick: bool,
+    #[arg(long)]
     huge: bool,
+    #[arg(long)]
+    value_bytes: Option<usize>,
+    #[arg(long)]
     json: Option<PathBuf>,
     /// The scenarios to run, or all of them if this is empty.
+    #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 impl Arguments {
@@ -141,7 +152,10 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     if baseline::compare(&[])? {
         return Ok(());
     }
-    let arguments = arguments()?;
+    let arguments = Arguments::parse();
+    if let Some(bytes) = arguments.value_bytes {
+        VALUE.get_or_init(|| vec![7; bytes]);
+    }
     let most = if arguments.quick { 100_000 } else { 1_000_000 };
     // This runs first, because memory that other scenarios freed would hide its allocations.
     if arguments.only.is_empty() {
@@ -166,29 +180,6 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
         table::write_json(path, BENCH, &rows)?;
     }
     Ok(())
-}
-
-fn arguments() -> Result<Arguments, Box<dyn Error>> {
-    let mut this = Arguments { quick: false, huge: false, json: None, only: Vec::new() };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--quick" => this.quick = true,
-            "--huge" => this.huge = true,
-            "--value-bytes" => {
-                let bytes = words.next().ok_or("--value-bytes needs a number")?.parse()?;
-                VALUE.set(vec![7; bytes]).map_err(|_| "--value-bytes is given twice")?;
-            }
-            "--json" => this.json = Some(words.next().ok_or("--json needs a file")?.into()),
-            "--only" => {
-                let only = words.next().ok_or("--only needs scenarios")?;
-                this.only = only.split(',').map(|it| it.trim().to_owned()).collect();
-            }
-            "--bench" => {}
-            other => return Err(format!("unknown argument {other}").into()),
-        }
-    }
-    Ok(this)
 }
 
 fn run(mut bench: Bench<'_>) -> Vec<Row> {

@@ -28,6 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::{Parser, builder::PossibleValuesParser};
 use quorate::Member;
 
 use crate::{
@@ -38,12 +39,17 @@ use crate::{
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
-    /// The time for which a steady load is offered.
-    window: Duration,
-    recipes: Vec<Recipe>,
-    has_curator: bool,
+    #[arg(long)]
+    quick: bool,
+    #[arg(long, value_delimiter = ',', value_parser = scenarios())]
+    only: Vec<String>,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 fn main() -> ExitCode {
@@ -57,14 +63,14 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Outcome {
-    let arguments = Arguments::parse()?;
+    let arguments = Arguments::parse();
     let mut missed = Vec::new();
-    for &recipe in &arguments.recipes {
+    for recipe in Recipe::ALL.into_iter().filter(|recipe| arguments.includes(&recipe.name())) {
         let dir = tempfile::tempdir_in(&arguments.dir)?;
         let members = start_members(dir.path())?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         let measure = async {
-            tokio::time::timeout(SCENARIO_TIMEOUT, measure(recipe, &members, arguments.window))
+            tokio::time::timeout(SCENARIO_TIMEOUT, measure(recipe, &members, arguments.window()))
                 .await
         };
         let misses = match runtime.block_on(measure) {
@@ -80,8 +86,8 @@ fn benchmark() -> Outcome {
             missed.push(recipe.name());
         }
     }
-    if arguments.has_curator {
-        curator::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window)?;
+    if arguments.includes("curator") {
+        curator::measure(tempfile::tempdir_in(&arguments.dir)?.path(), 2 * arguments.window())?;
     }
     missed.dedup();
     if missed.is_empty() { Ok(()) } else { Err(format!("targets missed by {missed:?}").into()) }
@@ -129,37 +135,18 @@ fn rate(events: usize, start: Instant) -> f64 {
 }
 
 impl Arguments {
-    fn parse() -> Outcome<Self> {
-        let mut arguments = Self {
-            window: Duration::from_millis(1_500),
-            recipes: Recipe::ALL.to_vec(),
-            has_curator: true,
-            dir: option_env!("CARGO_TARGET_TMPDIR").map_or_else(env::temp_dir, PathBuf::from),
-        };
-        let mut words = env::args().skip(1);
-        while let Some(word) = words.next() {
-            match word.as_str() {
-                "--quick" => arguments.window = Duration::from_millis(500),
-                "--dir" => arguments.dir = words.next().ok_or("--dir needs a directory")?.into(),
-                "--only" => arguments.select(&words.next().ok_or("--only needs scenarios")?)?,
-                "--bench" => {}
-                other => return Err(format!("unknown argument {other:?}").into()),
-            }
-        }
-        Ok(arguments)
+    /// Returns the time for which a steady load is offered.
+    fn window(&self) -> Duration {
+        Duration::from_millis(if self.quick { 500 } else { 1_500 })
     }
 
-    fn select(&mut self, names: &str) -> Outcome {
-        self.has_curator = names.split(',').any(|name| name == "curator");
-        self.recipes.clear();
-        for name in names.split(',').filter(|name| *name != "curator") {
-            let recipe = Recipe::ALL.into_iter().find(|recipe| recipe.name() == name);
-            let known = Recipe::ALL.map(Recipe::name).join(", ");
-            let unknown = format!("unknown scenario {name:?}: must be curator, {known}");
-            self.recipes.push(recipe.ok_or(unknown)?);
-        }
-        Ok(())
+    fn includes(&self, scenario: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|name| name == scenario)
     }
+}
+
+fn scenarios() -> PossibleValuesParser {
+    Recipe::ALL.map(Recipe::name).into_iter().chain(["curator".into()]).collect::<Vec<_>>().into()
 }
 
 /// Bounds a scenario whose throughput has collapsed.

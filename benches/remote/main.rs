@@ -25,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Parser;
 use fixtures::{
     bench::{
         disk, measure,
@@ -43,10 +44,18 @@ const VALUE_BYTES: usize = 256;
 const KEYS: usize = 1_000;
 const TTL: Duration = Duration::from_secs(30);
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
+    #[arg(long)]
     quick: bool,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
+    /// The scenarios to run, or all of them if this is empty.
+    #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 /// The kind of request that is repeated.
@@ -71,7 +80,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
             return Ok(());
         }
     }
-    let arguments = arguments(words)?;
+    let arguments = Arguments::parse();
     let dir = arguments.dir.join(format!("quorate-remote-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
     println!("{}", disk::machine(&dir)?);
@@ -192,23 +201,4 @@ fn measured(
     writes.into_iter().try_for_each(|(_, it)| it.wait().map(drop))?;
     reads.into_iter().try_for_each(|(_, it)| it.wait().map(drop))?;
     Ok((rate, measure::percentile(&mut samples, 0.5)))
-}
-
-fn arguments(words: Vec<String>) -> Result<Arguments, Box<dyn Error>> {
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let mut this = Arguments { quick: false, dir, only: Vec::new() };
-    let mut words = words.into_iter();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--quick" => this.quick = true,
-            "--dir" => this.dir = words.next().ok_or("--dir needs a directory")?.into(),
-            "--only" => {
-                let only = words.next().ok_or("--only needs scenarios")?;
-                this.only = only.split(',').map(|it| it.trim().to_owned()).collect();
-            }
-            "--bench" => {}
-            other => return Err(format!("unknown argument {other}").into()),
-        }
-    }
-    Ok(this)
 }

@@ -17,6 +17,7 @@ mod watch_events;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
+use clap::Parser;
 use fixtures::bench::{disk, members};
 use quorate::client::Client;
 use tokio::{runtime, task::LocalSet};
@@ -35,10 +36,17 @@ enum Access {
     Remote,
 }
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
-    scale: Scale,
-    scenarios: Vec<Scenario>,
+    #[arg(long)]
+    quick: bool,
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Scenario>,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 fn main() -> ExitCode {
@@ -52,13 +60,13 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Outcome {
-    let arguments = Arguments::parse()?;
+    let arguments = Arguments::parse();
     println!("{}", disk::machine(&arguments.dir)?);
     table::print_header();
     watch_events::install()?;
     let mut rows = 0;
     let mut missed = 0;
-    for &scenario in &arguments.scenarios {
+    for &scenario in arguments.scenarios() {
         for &access in scenario.accesses() {
             rows += 1;
             let result = run(&arguments, scenario, access);
@@ -66,7 +74,7 @@ fn benchmark() -> Outcome {
             table::print_row(scenario, access, &result);
         }
     }
-    table::print_legend(&arguments.scenarios, arguments.scale);
+    table::print_legend(arguments.scenarios(), arguments.scale());
     match missed {
         0 => Ok(()),
         _ => Err(format!("{missed} of {rows} targets missed").into()),
@@ -85,31 +93,19 @@ fn run(arguments: &Arguments, scenario: Scenario, access: Access) -> Outcome<Row
     let addresses: Vec<_> = members.iter().map(|it| it.transport().local_addr()).collect();
     let runtime = runtime::Builder::new_current_thread().enable_time().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let row = scenario.measure(&client, &addresses, arguments.scale);
+        let row = scenario.measure(&client, &addresses, arguments.scale());
         let row = tokio::time::timeout(ROW_TIMEOUT, row);
         row.await.map_err(|_| format!("not finished after {ROW_TIMEOUT:?}"))?
     })
 }
 
 impl Arguments {
-    fn parse() -> Outcome<Self> {
-        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-        let mut arguments = Self { scale: Scale::Full, scenarios: Scenario::ALL.to_vec(), dir };
-        let mut words = std::env::args().skip(1);
-        while let Some(word) = words.next() {
-            match word.as_str() {
-                "--quick" => arguments.scale = Scale::Quick,
-                "--dir" => arguments.dir = words.next().ok_or("--dir needs a directory")?.into(),
-                "--only" => {
-                    let names = words.next().ok_or("--only needs scenarios")?;
-                    let scenarios = names.split(',').map(|name| name.trim().parse());
-                    arguments.scenarios = scenarios.collect::<Result<_, _>>()?;
-                }
-                "--bench" => {}
-                other => return Err(format!("unknown argument {other:?}").into()),
-            }
-        }
-        Ok(arguments)
+    fn scale(&self) -> Scale {
+        if self.quick { Scale::Quick } else { Scale::Full }
+    }
+
+    fn scenarios(&self) -> &[Scenario] {
+        if self.only.is_empty() { &Scenario::ALL } else { &self.only }
     }
 }
 

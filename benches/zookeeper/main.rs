@@ -26,6 +26,7 @@ mod table;
 
 use std::{error::Error, fs, path::Path, path::PathBuf, process::ExitCode, time::Duration};
 
+use clap::Parser;
 use fixtures::bench::{baseline, disk, measure};
 
 use crate::{
@@ -40,15 +41,28 @@ pub(crate) const KEYS: usize = 10_000;
 const CONNECTIONS: usize = 64;
 const IN_FLIGHT: usize = 512;
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Arguments {
+    #[arg(long)]
     quick: bool,
+    #[arg(long, default_value_if("tls", "true", "true"))]
     ours: bool,
+    #[arg(long)]
+    tls: bool,
+    #[arg(long)]
     isolation: bool,
+    #[arg(long)]
     json: Option<PathBuf>,
+    #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     dir: PathBuf,
     /// The scenarios to run, or all of them if this is empty.
+    #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    #[arg(long)]
     server: Option<PathBuf>,
+    #[command(flatten)]
+    _cargo: fixtures::bench::CargoArguments,
 }
 
 /// The size of a run.
@@ -72,7 +86,10 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     if baseline::compare(&["--ours", "--dir", env!("CARGO_TARGET_TMPDIR")])? {
         return Ok(());
     }
-    let arguments = arguments()?;
+    let arguments = Arguments::parse();
+    if arguments.tls {
+        connection::secure()?;
+    }
     let dir = arguments.dir.join(format!("quorate-zookeeper-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let result = run(&arguments, &dir);
@@ -152,40 +169,4 @@ fn of_one(
         add(memory::run(&servers, size)?);
     }
     Ok(rows)
-}
-
-fn arguments() -> Result<Arguments, Box<dyn Error>> {
-    let mut this = Arguments {
-        quick: false,
-        ours: false,
-        isolation: false,
-        json: None,
-        dir: PathBuf::from(env!("CARGO_TARGET_TMPDIR")),
-        only: Vec::new(),
-        server: None,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--quick" => this.quick = true,
-            "--isolation" => this.isolation = true,
-            "--ours" => this.ours = true,
-            "--tls" => {
-                connection::secure()?;
-                this.ours = true;
-            }
-            "--json" => this.json = Some(words.next().ok_or("--json needs a file")?.into()),
-            "--dir" => this.dir = words.next().ok_or("--dir needs a directory")?.into(),
-            "--only" => {
-                let only = words.next().ok_or("--only needs scenarios")?;
-                this.only = only.split(',').map(|it| it.trim().to_owned()).collect();
-            }
-            "--server" => {
-                this.server = Some(words.next().ok_or("--server needs a program")?.into());
-            }
-            "--bench" => {}
-            other => return Err(format!("unknown argument {other}").into()),
-        }
-    }
-    Ok(this)
 }

@@ -12,7 +12,7 @@ use quorate::{
     tcp::{ClusterSecret, Connect},
 };
 
-use crate::{failure::Failure, input, print};
+use crate::{failure::Failure, print};
 
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
@@ -147,12 +147,7 @@ impl Cluster {
 pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
     // A command may start one client for each member, and reads the file for each.
     static WARNED: Once = Once::new();
-    // The argument may be the password itself.
-    let name = if file.exists() { file } else { Path::new("the password file (name not shown)") };
-    let bytes = input::read_small(file).map_err(|error| Failure::in_file(name, error))?;
-    let text =
-        String::from_utf8(bytes).map_err(|_| Failure::in_file(file, "must be UTF-8 text"))?;
-    let password = text.trim_end_matches(['\r', '\n']);
+    let password = quorate::tcp::read_password(file).map_err(Failure::usage)?;
     let oddity = if password.starts_with('\u{feff}') {
         Some("starts with a byte order mark")
     } else if password.ends_with(char::is_whitespace) {
@@ -168,7 +163,7 @@ pub(crate) fn read_password(file: &Path) -> Result<String, Failure> {
             print::note(format_args!("warning: {file} {oddity}, which is part of the password"));
         });
     }
-    Ok(password.to_owned())
+    Ok(password)
 }
 
 /// Parses a znode path.

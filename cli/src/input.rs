@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-/// Reads a file of options or credentials.
+/// Reads a file of options.
 pub(crate) fn read_small(file: &Path) -> io::Result<Vec<u8>> {
     read(File::open(file)?, SMALL_FILE_BYTES_MAX)
 }
@@ -22,5 +22,5 @@ pub(crate) fn read(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Far more than any `zoo.cfg`, secret or password needs.
+/// Far more than any `zoo.cfg` needs.
 const SMALL_FILE_BYTES_MAX: usize = 1 << 20;

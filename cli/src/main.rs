@@ -107,6 +107,7 @@ fn parse() -> Result<Arguments, Failure> {
         if !known || name == "config" {
             return Err(Failure::in_file(file, format!("unknown option `{name}`")));
         }
+        properties::check(&name, &value).map_err(|why| Failure::in_file(file, why))?;
         // clap identifies an option by the name of its field.
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));

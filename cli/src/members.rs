@@ -341,15 +341,11 @@ fn change_failure(error: Error, names: &MemberNames) -> Failure {
 
 /// Parses an address that is valid in a line of `/zookeeper/config`.
 fn address(text: &str) -> Result<String, String> {
-    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        let bracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        // An IPv6 address has colons, and may have a zone after `%`.
-        let symbols = if bracketed.is_some() { "-_.:%" } else { "-_." };
-        let name = bracketed.unwrap_or(host);
-        !name.is_empty()
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
-            && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
+    // In that line, further ports follow the host, so an IPv6 address needs its brackets.
+    let is_unambiguous = text.starts_with('[') || text.matches(':').count() == 1;
+    let has_port = text.rsplit(':').next().is_some_and(|port| port.parse() != Ok(0_u16));
+    let is_valid =
+        quorate::internal::is_address(text) && text.is_ascii() && is_unambiguous && has_port;
     is_valid
         .then(|| text.to_owned())
         .ok_or_else(|| "must be HOST:PORT, with an IPv6 address in brackets".to_owned())

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, path::Path};
 
-use encoding_rs::{UTF_8, WINDOWS_1252};
+use encoding_rs::UTF_8;
 use java_properties::{LineContent, PropertiesIter};
 
 use crate::{failure::Failure, input};
@@ -13,15 +13,21 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     parse(&decode(&bytes)).map_err(|why| Failure::in_file(file, why))
 }
 
-/// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none. If that
-/// fails, decodes it as Latin-1, which is Java's default.
+/// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none. Invalid
+/// bytes, as in a comment in Latin-1, become U+FFFD, so [`check`] each value that is used.
 pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    // The last value of the tuple is `true` if the bytes are malformed. `encoding_rs` offers
-    // Latin-1 as Windows-1252, which differs only in control characters.
-    match UTF_8.decode(bytes) {
-        (text, _, false) => text,
-        (_, _, true) => WINDOWS_1252.decode_without_bom_handling(bytes).0,
+    UTF_8.decode(bytes).0
+}
+
+/// Fails if the value of `name` could not be decoded.
+pub(crate) fn check(name: &str, value: &str) -> Result<(), String> {
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(format!(
+            "the value of {name} is not valid UTF-8: save the file as UTF-8, or write the \
+             character as an escape such as \\u00e9"
+        ));
     }
+    Ok(())
 }
 
 /// Parses `text`. Names and values are trimmed, and a value may be in double quotes.
@@ -93,7 +99,9 @@ mod tests {
     #[test]
     fn common_encodings_are_read() {
         let utf16: Vec<u8> = "\u{feff}a=\u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in ["a=\u{e9}".as_bytes(), "\u{feff}a=\u{e9}".as_bytes(), b"a=\xe9", &utf16] {
+        for bytes in
+            ["a=\u{e9}".as_bytes(), "\u{feff}a=\u{e9}".as_bytes(), b"# \xe9\na=\xc3\xa9", &utf16]
+        {
             assert_eq!(pairs(bytes), ["a|\u{e9}"], "{bytes:?}");
         }
     }

@@ -24,6 +24,7 @@ use crate::{
     client::Error,
     path::Path,
     task::{Guarded, guarded},
+    time::doubled,
 };
 
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
@@ -197,7 +198,7 @@ impl FailurePolicy {
 
     /// Returns the delay after this many consecutive failures.
     pub(super) fn delay(&self, failures: u32) -> Duration {
-        doubled(self.first_delay, failures).min(self.longest_delay)
+        doubled(self.first_delay, failures.saturating_sub(1)).min(self.longest_delay)
     }
 }
 
@@ -367,12 +368,7 @@ impl JobSupervisor {
 
 /// Returns the default delay after this many consecutive failures.
 pub(super) fn default_delay(failures: u32) -> Duration {
-    doubled(DELAY_MIN, failures).min(DELAY_MAX)
-}
-
-/// Doubles `first` for each of the `failures` after the first one.
-fn doubled(first: Duration, failures: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)))
+    doubled(DELAY_MIN, failures.saturating_sub(1)).min(DELAY_MAX)
 }
 
 /// Describes a panic by its message.

@@ -2,6 +2,8 @@
 //!
 //! A waker is stored only while its [`Subscription`] exists, so cancelled waits leave nothing
 //! behind. To avoid missing a change, a waiter subscribes first and checks its condition second.
+//!
+//! The crate `event-listener` runs wakers under its lock, and so deadlocks if one drops a listener.
 
 use std::{
     collections::BTreeMap,

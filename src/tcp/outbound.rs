@@ -31,7 +31,7 @@ use super::{
     options::TcpOptions,
     status::PeerStatus,
 };
-use crate::{id::NodeId, net::Stream};
+use crate::{id::NodeId, net::Stream, time::doubled};
 
 /// A peer that this member dials.
 #[derive(Debug)]
@@ -602,9 +602,7 @@ fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
 
 /// Returns an exponential backoff with 50% jitter, so that members do not retry in lockstep.
 fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Duration {
-    // The cap keeps the shift from overflowing.
-    let doubled = options.backoff_min.saturating_mul(1 << attempt.min(20));
-    let whole = doubled.min(options.backoff_max);
+    let whole = doubled(options.backoff_min, attempt).min(options.backoff_max);
     // The jitter is a hash, which differs between members and attempts without a random source. The
     // result is between half of `whole` and all of it.
     let mut seed = [0; 20];

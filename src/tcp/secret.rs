@@ -1,6 +1,6 @@
-//! The shared secret, and the challenge with which a responder asks for a proof of it.
+//! Secrets and their files, and the challenge with which a responder asks for a proof of one.
 
-use std::{fmt, io};
+use std::{fmt, io, path::Path};
 
 use hmac::{Hmac, KeyInit as _, Mac};
 use sha2::Sha256;
@@ -42,11 +42,12 @@ impl ClusterSecret {
     ///
     /// Returns [`TcpError::SecretFile`] if the file cannot be read or exceeds 16 MiB. Also fails
     /// like [`new`](Self::new).
-    pub fn from_file(path: impl AsRef<std::path::Path>) -> Result<Self, TcpError> {
-        let path = path.as_ref();
-        let text = crate::small_file::read(path)
-            .map_err(|source| TcpError::SecretFile { path: path_to_show(path), source })?;
-        Self::new(text.trim_ascii_end())
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TcpError> {
+        Self::new(read_file(path.as_ref())?.trim_ascii_end())
+    }
+
+    pub(crate) fn has_byte_order_mark(&self) -> bool {
+        self.0.starts_with("\u{feff}".as_bytes())
     }
 
     /// Compares two secrets of the local configuration. This does not run in constant time.
@@ -65,6 +66,34 @@ impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ClusterSecret(..)")
     }
+}
+
+/// Reads a password from a file, without its line ending. Any other whitespace is part of it.
+///
+/// # Errors
+///
+/// Returns [`TcpError::SecretFile`] if the file cannot be read, exceeds 16 MiB or is not UTF-8.
+pub fn read_password(path: impl AsRef<Path>) -> Result<String, TcpError> {
+    let path = path.as_ref();
+    // A password that was given in place of its file can look like any path.
+    let bytes = read_file(path).map_err(|error| match error {
+        TcpError::SecretFile { source, .. } if !path.exists() => {
+            TcpError::SecretFile { path: "(name not shown)".into(), source }
+        }
+        error => error,
+    })?;
+    let text = String::from_utf8(bytes).map_err(|_| {
+        let source = io::Error::new(io::ErrorKind::InvalidData, "it must be saved as UTF-8 text");
+        TcpError::SecretFile { path: path_to_show(path), source }
+    })?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Reads a file with any kind of secret. A byte order mark stays, because it is part of the secret
+/// that the other copies of the file have.
+fn read_file(path: &Path) -> Result<Vec<u8>, TcpError> {
+    crate::small_file::read(path)
+        .map_err(|source| TcpError::SecretFile { path: path_to_show(path), source })
 }
 
 /// Generates a challenge with a fresh nonce. `magic` names the kind of proof that it asks for.
@@ -106,6 +135,21 @@ mod tests {
         for path in ["/missing/volumes2/orders/secret", "missing-secret-0123456789abcdef.txt"] {
             assert!(error(path).contains(path), "{}", error(path));
         }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a secret is in a file")]
+    fn each_kind_of_secret_keeps_its_meaning() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("secret");
+        std::fs::write(&file, "\u{feff} 0123456789abcdef \r\n").unwrap();
+        let secret = ClusterSecret::from_file(&file).unwrap();
+        assert!(secret.is_same(&ClusterSecret::new("\u{feff} 0123456789abcdef").unwrap()));
+        assert_eq!(read_password(&file).unwrap(), "\u{feff} 0123456789abcdef ");
+
+        std::fs::write(&file, b"caf\xe9").unwrap();
+        assert!(read_password(&file).unwrap_err().to_string().contains("UTF-8"));
+        assert!(!format!("{:?}", read_password("hunter2").unwrap_err()).contains("hunter2"));
     }
 
     #[test]

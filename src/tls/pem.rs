@@ -55,6 +55,7 @@ fn read(path: &Path) -> Result<String, String> {
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     match bytes[..] {
         _ if text.contains("-----BEGIN") => Ok(text),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(UTF_16.to_owned()),
         // The magic number of a Java key store.
         [0xfe, 0xed, 0xfe, 0xed, ..] => Err(JKS.to_owned()),
         // A DER sequence with a long or indefinite length.
@@ -68,6 +69,7 @@ fn read(path: &Path) -> Result<String, String> {
 const ENCRYPTION_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 const ENCRYPTED: &str = "the key is encrypted with a password, which is not supported: decrypt it \
     with `openssl pkey -in FILE -out plain.key`";
+const UTF_16: &str = "the file is in UTF-16: save it as ASCII or UTF-8";
 const JKS: &str = "the file is a Java key store, but must be PEM: convert it with `keytool \
     -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12` and `openssl \
     pkcs12 -in store.p12 -nodes -out store.pem`";

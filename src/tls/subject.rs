@@ -3,6 +3,9 @@
 //!
 //! The subject is formatted like Java's `X500Principal.getName()`, so that ACLs written for Apache
 //! ZooKeeper match.
+//!
+//! The crate `x509-cert` refuses some certificates that rustls accepts, such as those with a long
+//! serial number.
 
 use std::{
     fmt::Write as _,

@@ -51,7 +51,7 @@ use quorate::{
 use batch::Batch;
 use mix::Mix;
 use modes::MODES;
-use options::{Options, take_flag};
+use options::Options;
 use reproduce::Failure;
 use totals::Totals;
 
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let result = match arguments.split_first() {
         Some((first, rest)) if first == "--mutants" => mutants::main(rest),
-        _ => simulate(arguments).map(|()| ExitCode::SUCCESS),
+        _ => simulate().map(|()| ExitCode::SUCCESS),
     };
     result.unwrap_or_else(|why| {
         println!("{why}");
@@ -68,19 +68,21 @@ fn main() -> ExitCode {
 }
 
 /// Runs the simulations that the arguments select.
-fn simulate(mut arguments: Vec<String>) -> Result<(), String> {
-    let only_instances = take_flag(&mut arguments, "--instances");
-    let flags = MODES.map(|mode| take_flag(&mut arguments, mode.flag));
-    let options = Options::parse(&arguments, &OPTIONS)?;
+fn simulate() -> Result<(), String> {
+    // Without a value, such an option runs the whole batch, and with one only that seed.
+    let simulations = MODES.iter().map(|mode| mode.flag).chain(["--instances"]);
+    let simulations = simulations.map(|flag| options::number(flag).num_args(0..=1));
+    let matches = options::command().args(simulations).get_matches();
+    let options = Options::new(&matches);
     let batch = Batch::from_options(&options, 1000)?;
-    let selected = |name, is_flag: bool| match options.get(name) {
+    let selected = |name| match options.get(name) {
         Some(seed) => Batch::new(seed, 1, 1).map(Some),
-        None => Ok(is_flag.then(|| batch.clone())),
+        None => Ok(matches.contains_id(name).then(|| batch.clone())),
     };
-    let instances = selected("--instances", only_instances)?;
+    let instances = selected("--instances")?;
     let mut modes = Vec::new();
-    for (mode, is_flag) in MODES.iter().zip(flags) {
-        if let Some(batch) = selected(mode.flag, is_flag)? {
+    for mode in &MODES {
+        if let Some(batch) = selected(mode.flag)? {
             modes.push((mode, batch));
         }
     }
@@ -163,31 +165,3 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 26] = [
-    "--seeds",
-    "--from",
-    "--nodes",
-    "--seconds",
-    "--threads",
-    "--calm",
-    "--dense",
-    "--fault",
-    "--ideal",
-    "--machines",
-    "--outside",
-    "--workers",
-    "--zookeeper",
-    "--keep-going",
-    "--small-messages",
-    "--instances",
-    "--numbered",
-    "--offender",
-    "--obstacles",
-    "--schedules",
-    "--anchored",
-    "--recovery",
-    "--tie-breaks",
-    "--outages",
-    "--anchor-swarm",
-    "--stops",
-];

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use clap::{Arg, ArgMatches, Command, Id};
 use quorate::{internal::simulation::MachineKind, sim::FaultKind};
 
 /// Numeric options by name, and the values of `--fault` and `--machines`.
@@ -14,32 +15,34 @@ pub(super) struct Options {
     pub(super) machines: Option<MachineKind>,
 }
 
+/// Returns the option `name`, such as `--seeds`, which takes a number.
+pub(super) fn number(name: &'static str) -> Arg {
+    let parse = |text: &str| text.replace('_', "").parse::<u64>();
+    Arg::new(name).long(name.trim_start_matches('-')).value_name("N").value_parser(parse)
+}
+
+/// Returns the options of the swarm, without those that select another simulation.
+pub(super) fn command() -> Command {
+    Command::new("swarm")
+        .args(RUN_OPTIONS.map(number))
+        .args(["--seeds", "--from", "--threads", "--keep-going"].map(number))
+        .arg(Arg::new("fault").long("fault").value_parser(parse_fault))
+        .arg(Arg::new("machines").long("machines").value_parser(parse_machines))
+}
+
 impl Options {
-    /// # Errors
-    ///
-    /// Fails if an option is unknown or has no valid value. The message lists the known options.
-    pub(super) fn parse(words: &[String], known: &[&str]) -> Result<Self, String> {
-        let usage = || format!("options, each with a value: {}", known.join(", "));
-        let mut options = Self::default();
-        for pair in words.chunks(2) {
-            let name = &pair[0];
-            if !known.contains(&&**name) {
-                return Err(format!("unknown option {name}; {}", usage()));
+    pub(super) fn new(matches: &ArgMatches) -> Self {
+        let mut options = Self {
+            numbers: BTreeMap::new(),
+            fault: matches.try_get_one("fault").ok().flatten().copied(),
+            machines: matches.try_get_one("machines").ok().flatten().copied(),
+        };
+        for name in matches.ids().map(Id::as_str) {
+            if let Ok(Some(&number)) = matches.try_get_one(name) {
+                options.set(name, number);
             }
-            let value = pair.get(1).map_or("", String::as_str);
-            if name == "--fault" {
-                options.fault = Some(parse_fault(value)?);
-                continue;
-            }
-            if name == "--machines" {
-                options.machines = Some(parse_machines(value)?);
-                continue;
-            }
-            let number = value.replace('_', "").parse();
-            options
-                .set(name, number.map_err(|_| format!("{name} requires a number; {}", usage()))?);
         }
-        Ok(options)
+        options
     }
 
     pub(super) fn set(&mut self, name: &str, number: u64) {
@@ -72,13 +75,6 @@ impl fmt::Display for Options {
         }
         self.fault.map_or(Ok(()), |kind| write!(f, " --fault {kind}"))
     }
-}
-
-/// Removes the option `name` if it is given without a value, and returns whether it was.
-pub(super) fn take_flag(arguments: &mut Vec<String>, name: &str) -> bool {
-    let has_no_value = |at: &usize| arguments.get(at + 1).is_none_or(|next| next.starts_with("--"));
-    let flag = arguments.iter().position(|argument| argument == name).filter(has_no_value);
-    flag.map(|at| arguments.remove(at)).is_some()
 }
 
 fn parse_fault(name: &str) -> Result<FaultKind, String> {
@@ -115,8 +111,7 @@ const RUN_OPTIONS: [&str; 9] = [
 impl Options {
     /// Parses a command line of the swarm.
     pub(super) fn of(line: &str) -> Self {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        Self::parse(&words, &crate::OPTIONS).unwrap()
+        Self::new(&command().no_binary_name(true).get_matches_from(line.split_whitespace()))
     }
 }
 

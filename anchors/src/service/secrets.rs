@@ -1,10 +1,10 @@
 //! The secrets of a member, from the files that the environment names.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
 use quorate::{
     member::Builder,
-    tcp::ClusterSecret,
+    tcp::{ClusterSecret, read_password},
     tree::{DigestId, Identity},
 };
 
@@ -85,21 +85,13 @@ fn check_is_path(variable: &str, value: &str) -> Result<(), SetupError> {
 
 /// Returns the identity of the user `admin`, whose password is in `file`.
 fn admin(file: &str) -> Result<Identity, String> {
-    let mut text = String::new();
-    // The limit keeps a device such as /dev/urandom from filling the memory. The further byte tells
-    // a file that is too long from one of exactly the limit.
-    File::open(file)
-        .and_then(|file| file.take(PASSWORD_BYTES_MAX + 1).read_to_string(&mut text))
-        .map_err(|error| format!("cannot read the file: {error}"))?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    if password.is_empty() || text.len() as u64 > PASSWORD_BYTES_MAX {
-        return Err(format!("the file must have a password of 1 to {PASSWORD_BYTES_MAX} bytes"));
+    let password = read_password(file).map_err(|error| error.to_string())?;
+    if password.is_empty() {
+        return Err("the file must have a password".to_owned());
     }
-    let digest = DigestId::of_password("admin", password).map_err(|error| error.to_string())?;
+    let digest = DigestId::of_password("admin", &password).map_err(|error| error.to_string())?;
     Ok(Identity::Digest(digest))
 }
-
-const PASSWORD_BYTES_MAX: u64 = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -150,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn a_password_loses_its_line_break_and_is_never_cut_short() {
+    fn a_password_loses_its_line_break_and_must_not_be_empty() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("password");
         fs::write(&file, "tea \r\n").unwrap();
         let expected = Identity::Digest(DigestId::of_password("admin", "tea ").unwrap());
         assert_eq!(admin(file.to_str().unwrap()), Ok(expected));
-        fs::write(&file, "x".repeat(4097)).unwrap();
-        assert!(admin(file.to_str().unwrap()).unwrap_err().contains("1 to 4096 bytes"));
+        fs::write(&file, "\n").unwrap();
+        assert!(admin(file.to_str().unwrap()).unwrap_err().contains("must have a password"));
     }
 }

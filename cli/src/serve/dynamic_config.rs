@@ -152,6 +152,10 @@ impl DynamicConfig {
         let bytes = crate::input::read_small(&file).map_err(|error| failed(&error))?;
         let mut lines =
             properties::parse(&properties::decode(&bytes)).map_err(|why| failed(&why))?;
+        // A value that was not decoded would be written back as another.
+        for (key, value) in &lines {
+            properties::check(key, value).map_err(|why| failed(&why))?;
+        }
         let mut written = Vec::new();
         for (&number, edit) in &self.unwritten {
             if apply(&mut lines, number, edit.as_ref(), self.servers.get(&number)) {

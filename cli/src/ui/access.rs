@@ -9,7 +9,7 @@ use std::{
 use base64::prelude::*;
 use subtle::ConstantTimeEq as _;
 
-use crate::{failure::Failure, http::Request, input};
+use crate::{failure::Failure, http::Request};
 
 /// The secret that must be the first segment of every path.
 pub(super) struct Token(String);
@@ -24,9 +24,8 @@ impl Token {
     }
 
     pub(super) fn read(file: &Path) -> Result<Self, Failure> {
-        let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
-        let text = String::from_utf8_lossy(&bytes);
-        // An editor may have added a byte order mark, and a line ending.
+        let text = quorate::tcp::read_password(file).map_err(Failure::usage)?;
+        // An editor may have added a byte order mark, which a URL cannot have.
         let token = text.trim_start_matches('\u{feff}').trim();
         let is_allowed =
             |character: char| character.is_ascii_alphanumeric() || "-_".contains(character);

@@ -20,8 +20,8 @@ fn endless_input_is_refused_at_its_limit() {
         ("set /a", 1, "limit of 67108864 bytes"),
         ("set /a --file /dev/zero", 1, "limit of 67108864 bytes"),
         ("--config /dev/zero ls", 2, small),
-        ("--secret-file /dev/zero ls", 2, small),
-        ("--user a --password-file /dev/zero ls", 2, small),
+        ("--secret-file /dev/zero ls", 2, "limit of 16777216 bytes"),
+        ("--user a --password-file /dev/zero ls", 2, "limit of 16777216 bytes"),
         ("serve --config /dev/zero", 2, small),
         ("serve --config zoo.cfg", 2, small),
         ("restore - --data new", 1, "not a valid backup"),
@@ -34,13 +34,6 @@ fn endless_input_is_refused_at_its_limit() {
         command.stdin(File::open("/dev/zero").expect("it exists"));
         assert_exit(&command.output().expect("it runs"), code, message);
     }
-}
-
-#[test]
-fn the_library_refuses_an_endless_secret() {
-    // The library has its own limit of 16 MiB, above the 1 MiB of the command line.
-    let error = quorate::tcp::ClusterSecret::from_file("/dev/zero").expect_err("it has no end");
-    assert!(error.to_string().contains("exceeds the limit of 16777216 bytes"), "{error}");
 }
 
 #[test]

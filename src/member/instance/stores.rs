@@ -23,6 +23,7 @@ use crate::{
         DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status,
         bootstrap_check::BootstrapApproval,
     },
+    time::doubled,
     wal::WalError,
 };
 
@@ -311,7 +312,7 @@ impl Instance {
             "why" => cause, "old store" => %aside.display());
 
         // The delay keeps an instance that is rejected again and again from filling its disk.
-        let delay = REJOIN_DELAY * (1 << self.stores.rejoin_count.min(REJOIN_DOUBLINGS_MAX));
+        let delay = doubled(REJOIN_DELAY, self.stores.rejoin_count.min(REJOIN_DOUBLINGS_MAX));
         self.stores.rejoin_count += 1;
         let has_met_cluster = true;
         self.controller.lock().store_absent(has_met_cluster, now + delay);

@@ -5,6 +5,7 @@
 //! acknowledged within the retransmission timeout. The peer acknowledges a segment when it has
 //! *received* it, and again when it has *consumed* it, which is when its owner reads the frame.
 
+use crate::time::doubled;
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
@@ -286,8 +287,7 @@ impl RoundTrip {
     /// Returns the retransmission timeout, which doubles with each consecutive timeout.
     fn timeout(&self) -> Duration {
         let first = self.mean + (4 * self.deviation).max(MARGIN_MIN);
-        // The exponent is limited only to keep the shift from overflowing.
-        let backed_off = first.saturating_mul(1 << self.timeouts.min(16));
+        let backed_off = doubled(first, self.timeouts);
         // On a long link, even the first timeout exceeds `BACKOFF_MAX`.
         backed_off.min(BACKOFF_MAX).max(first)
     }

@@ -6,6 +6,7 @@ use crate::{
     collections::{CollectOrdered, SmallMap, SmallMapExt},
     mutant::Mutant,
     remote::link::ReportedAddresses,
+    time::doubled,
 };
 
 /// The known addresses of members, each with its recent history.
@@ -105,8 +106,7 @@ impl CandidateAddresses {
         random: f64,
     ) {
         let Some(candidate) = self.0.get_mut(address) else { return };
-        // The exponent is limited only to keep the shift from overflowing.
-        let doubled = BACKOFF_MIN.saturating_mul(1 << candidate.failures.min(16));
+        let doubled = doubled(BACKOFF_MIN, candidate.failures);
         // The backoff is from half to all of the capped value, so that clients that have failed
         // together do not retry together.
         let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);

@@ -8,6 +8,7 @@ use crate::{
     flow::WINDOW_BYTES_MIN,
     remote::{ClientMessage, ClientPayload},
     request::{Caller, Consistency, Read, ReadOp},
+    time::doubled,
 };
 
 /// The times at which the connected member was last heard from, and the measurements that determine
@@ -41,7 +42,7 @@ pub(super) struct Liveness {
 impl Liveness {
     /// Returns the time that a member gets to answer a ping.
     fn timeout(&self) -> Duration {
-        (self.first_timeout() * (1 << self.timeouts)).min(SILENCE_MAX)
+        doubled(self.first_timeout(), self.timeouts).min(SILENCE_MAX)
     }
 
     /// Returns the timeout of a ping before any doubling.
@@ -153,8 +154,7 @@ impl Link {
         // If no caller waits, the delay only has to be short compared with `ttl_min`, the shortest
         // TTL of any session or lease.
         let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { BUSY_RECONNECT_DELAY };
-        delay
-            .saturating_mul(1 << self.liveness.unusable_connections.min(DOUBLINGS_MAX))
+        doubled(delay, self.liveness.unusable_connections.min(DOUBLINGS_MAX))
             .min(RECONNECT_DELAY_MAX)
     }
 

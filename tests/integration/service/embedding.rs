@@ -18,7 +18,7 @@ use std::{
 use futures_util::FutureExt;
 use quorate::{
     ClusterId, Config, Consistency, NodeId, Now, Service, Zxid,
-    client::{Client, LeaseState, Session},
+    client::{Client, Session},
     driver::{Host, Inbox, MemoryNetwork, SystemClock},
     node::recipes::{Action, Election, Failure, Input, Lock},
     service::{Layout, State, Term},
@@ -69,13 +69,6 @@ impl TurnedHosts {
             output.is_some()
         });
         output.unwrap()
-    }
-
-    fn open_session(&mut self, host: usize, ttl: Duration) -> Session {
-        let mut opening = self.hosts[host].client().open_session(ttl);
-        let session = self.turn_until(0, || opening.try_take()).unwrap();
-        self.turn_until(0, || matches!(session.state(), LeaseState::Held { .. }).then_some(()));
-        session
     }
 }
 

@@ -13,6 +13,7 @@ mod verdict;
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::ExitCode};
 
+use clap::{Arg, ArgAction, Command};
 use quorate::internal::Mutant;
 
 use crate::{batch::Batch, options, options::Options, reproduce::CARGO_RUN, totals::clock};
@@ -31,12 +32,16 @@ pub(super) fn main(arguments: &[String]) -> Result<ExitCode, String> {
     if !cfg!(quorate_mutants) || Mutant::ALL.is_empty() {
         return Err(format!("--mutants requires a build with {RUSTFLAGS}"));
     }
-    let mut arguments = arguments.to_vec();
-    let is_recording = options::take_flag(&mut arguments, "--record");
-    let name_count = arguments.iter().take_while(|word| !word.starts_with("--")).count();
-    let (names, options) = arguments.split_at(name_count);
-    let options = Options::parse(options, &OPTIONS)?;
-    let mutants = select(names)?;
+    let matches = Command::new("swarm --mutants")
+        .no_binary_name(true)
+        .arg(Arg::new("names").num_args(0..))
+        .arg(Arg::new("record").long("record").action(ArgAction::SetTrue))
+        .args(OPTIONS.map(options::number))
+        .get_matches_from(arguments);
+    let is_recording = matches.get_flag("record");
+    let options = Options::new(&matches);
+    let mutants =
+        select(&Vec::from_iter(matches.get_many("names").into_iter().flatten().cloned()))?;
     let (seed, is_active) = match (options.get("--with"), options.get("--without")) {
         (None, None) => return table(&mutants, Batch::from_options(&options, 2000)?, is_recording),
         (Some(seed), None) => (seed, true),

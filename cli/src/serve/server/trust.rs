@@ -20,7 +20,7 @@ use super::{
     Failure, Options,
     listen::{listen, look_up},
 };
-use crate::{console, input};
+use crate::console;
 
 impl Options {
     /// Returns whether the servers authenticate each other, with a secret or with certificates.
@@ -147,19 +147,15 @@ fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
 
 /// Reads a secret, and warns if an editor has put a byte order mark before it.
 pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
-    let bytes = match input::read_small(file) {
-        // The library's error does not show a secret that was given in place of its file.
-        Err(_) if !file.exists() => return ClusterSecret::from_file(file),
-        read => read.map_err(|source| TcpError::SecretFile { path: file.to_owned(), source })?,
-    };
-    if bytes.starts_with("\u{feff}".as_bytes()) {
+    let secret = ClusterSecret::from_file(file)?;
+    if quorate::internal::has_byte_order_mark(&secret) {
         console::log(format_args!(
             "warning: {} starts with a byte order mark, which is part of the secret: all copies of \
              the file must have it, or none",
             file.display()
         ));
     }
-    ClusterSecret::new(bytes.trim_ascii_end())
+    Ok(secret)
 }
 
 fn read_secrets(files: Option<&[PathBuf]>) -> Result<Vec<ClusterSecret>, TcpError> {

@@ -15,8 +15,8 @@ pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
 /// Returns the milliseconds in a duration such as `1.5 s`, `1h30m` or `1 minute`. A number alone
 /// has a unit of `default_unit_ms`.
 ///
-/// This does not use the crate `humantime`, which would take `5M` for months and `1 5s` for 15 s,
-/// and would refuse `.5s`.
+/// The libraries accept a mistyped duration: `humantime` takes `5M` for months and `1 5s` for 15 s,
+/// and `fundu` takes `1 5s` for 5.001 s.
 pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
     let count = |text: &str| text.trim().parse::<f64>().ok().filter(|count| *count >= 0.0);
     let text = text.replace('_', "").to_lowercase();
@@ -45,16 +45,9 @@ pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
 
 /// Parses a size such as `4194304`, `4M` or `4 MiB`. The default unit is bytes.
 pub(crate) fn size(option: &str, text: &str) -> Result<usize, String> {
-    let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
-    let (count, unit) = text.split_at(unit_at);
-    let unit_bytes: Option<usize> = match unit.trim().to_lowercase().as_str() {
-        "" | "b" | "bytes" => Some(1),
-        "k" | "kb" | "kib" => Some(1 << 10),
-        "m" | "mb" | "mib" => Some(1 << 20),
-        _ => None,
-    };
-    let count: Option<usize> = count.trim().replace('_', "").parse().ok();
-    let size = count.zip(unit_bytes).and_then(|(count, bytes)| count.checked_mul(bytes));
+    let number = text.trim().to_lowercase().replace("bytes", "b");
+    let size = parse_size::Config::new().with_binary().parse_size(number).ok();
+    let size = size.and_then(|size| usize::try_from(size).ok());
     size.filter(|size| *size > 0)
         .ok_or_else(|| format!("{option} must be a positive size such as `4M`, not `{text}`"))
 }
@@ -77,14 +70,10 @@ pub(crate) fn yes(option: &str, text: &str) -> Result<bool, String> {
 /// Validates a listen address of the form `HOST:PORT`.
 pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String> {
     let address = text.trim();
-    // These characters suggest a list, an `ID=HOST:PORT` or a URL.
-    let is_host = |host: &str| {
-        !host.is_empty() && !host.contains(|c: char| ",;=/".contains(c) || c.is_whitespace())
-    };
-    match address.rsplit_once(':') {
-        Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(address),
-        _ => Err(format!("{option} must be a single HOST:PORT, not `{text}`")),
+    if !quorate::internal::is_address(address) {
+        return Err(format!("{option} must be a single HOST:PORT, not `{text}`"));
     }
+    Ok(address)
 }
 
 #[cfg(test)]
@@ -134,13 +123,16 @@ mod tests {
 
     #[test]
     fn sizes_and_switches_are_taken_as_they_are_typed() {
-        for (typed, bytes) in
-            [("4194304", 4 << 20), (" 4M", 4 << 20), ("4 MiB", 4 << 20), ("512k", 512 << 10)]
-        {
+        for (typed, bytes) in [
+            ("4194304", 4 << 20),
+            (" 4M", 4 << 20),
+            ("4 MiB", 4 << 20),
+            ("512k", 512 << 10),
+            ("4_096 Bytes", 4 << 10),
+        ] {
             assert_eq!(size("--a", typed), Ok(bytes), "{typed}");
         }
-        // A size is a positive whole number, and its largest unit is the MiB.
-        for typed in ["", "0", "M", "4G", "1.5M", "-1", "99999999999999999999"] {
+        for typed in ["", "0", "M", "4X", "-1", "99999999999999999999"] {
             let refused = size("--a", typed).expect_err(typed);
             assert!(
                 refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),

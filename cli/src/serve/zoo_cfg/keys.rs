@@ -105,10 +105,6 @@ impl Keys {
             self.text(key).filter(|text| text != "-1").map(|text| port(key, &text)).transpose()?;
         Ok(port.filter(|port| *port != 0))
     }
-
-    pub(super) fn into_names(self) -> impl Iterator<Item = String> {
-        self.unread.into_keys()
-    }
 }
 
 pub(super) fn port(key: &str, text: &str) -> Result<u16, String> {

@@ -45,6 +45,8 @@ impl ZooCfg {
         let mut keys = Keys::new(properties::read(file)?);
         let dynamic_file = keys.text("dynamicConfigFile").map(PathBuf::from);
         if let Some(dynamic_file) = &dynamic_file {
+            properties::check("dynamicConfigFile", &dynamic_file.to_string_lossy())
+                .map_err(|why| Failure::in_file(file, why))?;
             let lines = properties::read(dynamic_file)?;
             // Check this file's `server.N` lines on their own first, so that an error names this
             // file.
@@ -61,6 +63,18 @@ impl ZooCfg {
     }
 
     fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {
+        let values = keys.unread().clone();
+        let cfg = Self::read_keys(&mut keys, ignored, options);
+        // Only a value that is used must have been decoded. That cause explains any other error.
+        for (key, value) in &values {
+            if !keys.contains(key) && !ignored.iter().any(|other| other.trim() == key) {
+                properties::check(key, value)?;
+            }
+        }
+        cfg
+    }
+
+    fn read_keys(keys: &mut Keys, ignored: &[String], options: Options) -> Result<Self, String> {
         let mut cfg = Self { options, http: None, remarks: Vec::new(), restrictions: Vec::new() };
         // `text` removes the key, so no later step sees it.
         for key in ignored.iter().map(|key| key.trim()).filter(|key| keys.text(key).is_some()) {
@@ -70,9 +84,9 @@ impl ZooCfg {
         // the values, and of what the flags had set.
         let mut values = keys.unread().clone();
         let overridden = unused::overridden_keys(&cfg.options);
-        cfg.read_directories(&mut keys)?;
+        cfg.read_directories(keys)?;
         // These are the hosts of all `server.N` lines.
-        let hosts = cfg.read_ensemble(&mut keys)?;
+        let hosts = cfg.read_ensemble(keys)?;
         // The keys `quorate.*` are quorate's own. ZooKeeper takes an unknown key for a system
         // property, so it can still read the file.
         let name = keys.parse("quorate.clusterName", server::cluster_name)?;
@@ -83,17 +97,17 @@ impl ZooCfg {
             return Err("quorate.secretFile must not be empty".to_owned());
         }
         fill(&mut cfg.options.secret_file, secret_file.map(PathBuf::from));
-        cfg.read_limits(&mut keys)?;
-        cfg.read_words(&mut keys);
-        cfg.read_metrics(&mut keys)?;
-        cfg.read_security(&mut keys, hosts)?;
+        cfg.read_limits(keys)?;
+        cfg.read_words(keys);
+        cfg.read_metrics(keys)?;
+        cfg.read_security(keys, hosts)?;
         for key in &keys.repeated {
             cfg.remarks.push(format!("warning: {key} has several values; only the last counts"));
         }
         // `keys` now has only the keys that were not read, which get remarks of their own.
         values.retain(|key, _| !keys.contains(key));
         cfg.warn_of_unused(&values, &overridden);
-        cfg.remarks.extend(remarks::about(keys.into_names()));
+        cfg.remarks.extend(remarks::about(keys.unread().keys().cloned()));
         Ok(cfg)
     }
 

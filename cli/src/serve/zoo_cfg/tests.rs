@@ -298,3 +298,17 @@ fn values_that_take_effect_get_no_warning() {
     );
     assert_eq!(cfg.unwrap().remarks, [""; 0]);
 }
+
+#[test]
+fn only_a_value_that_is_used_must_be_utf_8() {
+    let parse = |bytes: &[u8], ignored: &[&str]| {
+        parse_with(&properties::decode(bytes), "1", ignored, Options::default()).map(drop)
+    };
+    assert_eq!(parse(b"# caf\xe9\nclientPort=2181\nowner=Ren\xe9", &[]), Ok(()));
+    let log_dir = b"clientPort=2181\ndataLogDir=/donn\xe9es";
+    assert_eq!(parse(log_dir, &["dataLogDir"]), Ok(()));
+    for (bytes, key) in [(&log_dir[..], "dataLogDir"), (b"clientPort=2181\xa0", "clientPort")] {
+        let error = parse(bytes, &[]).unwrap_err();
+        assert!(error.contains(&format!("{key} is not valid UTF-8")), "{error}");
+    }
+}

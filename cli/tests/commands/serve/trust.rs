@@ -151,7 +151,8 @@ fn a_server_alone_warns_of_the_end_of_the_certificate_that_its_clients_see() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["localhost"], "server", 2021);
     let mut servers = Servers::new();
-    let mut command = Command::new(&servers.program);
+    let mut command = crate::quorate();
+    command.arg("serve");
     command.args(["--id", "1", "--client", "127.0.0.1:0", "--secure-client", "127.0.0.1:0"]);
     command.arg("--data").arg(servers.data.path().join("0")).arg("--key").arg(key);
     command.arg("--certificate").arg(certificate).arg("--authorities").arg(authorities);

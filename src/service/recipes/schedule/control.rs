@@ -24,7 +24,7 @@ use crate::{
         recipes::definition::conflict,
         writes::unchanged,
     },
-    time::UtcTime,
+    time::rfc_3339,
 };
 
 /// A handle that shows and controls a [schedule](Service::schedule), from any instance or client.
@@ -188,7 +188,7 @@ impl ScheduleControl {
                 return Ok(());
             }
             let found = match parse_request(&pending) {
-                Some(other) => format!("a request for a run of {}", UtcTime::new(other)),
+                Some(other) => format!("a request for a run of {}", rfc_3339(other)),
                 None => "another request for a run".to_owned(),
             };
             let expected = "that run to start first".to_owned();
@@ -282,8 +282,8 @@ fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
     if (1..=now_ms).contains(&due_ms) {
         return Ok(due_ms);
     }
-    let allowed = format!("after the Unix epoch, and not after now ({})", UtcTime::new(now_ms));
-    Err(Error::invalid("time of a requested run", UtcTime::new(due_ms), allowed))
+    let allowed = format!("after the Unix epoch, and not after now ({})", rfc_3339(now_ms));
+    Err(Error::invalid("time of a requested run", rfc_3339(due_ms), allowed))
 }
 
 /// Returns `time` in milliseconds since the Unix epoch, rounded as due times are.

@@ -3,7 +3,7 @@
 use std::{fmt, ops::RangeInclusive, time::SystemTime};
 
 use super::unix_ms;
-use crate::time::UtcTime;
+use crate::time::rfc_3339;
 
 /// The outcome of one or more consecutive due times, or of a requested run.
 ///
@@ -63,8 +63,8 @@ pub fn outcome_name(outcome: ScheduleOutcome) -> &'static str {
 
 impl fmt::Display for ScheduleEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = UtcTime::new(unix_ms(*self.times.start()));
-        let last = UtcTime::new(unix_ms(*self.times.end()));
+        let first = rfc_3339(unix_ms(*self.times.start()));
+        let last = rfc_3339(unix_ms(*self.times.end()));
         let requested = if self.is_requested { "requested " } else { "" };
         if first == last {
             write!(f, "the {requested}run for {first} ")?;
