@@ -39,7 +39,7 @@ create_workspace() {
     members=$(toml_list released released/shared-features "${applications[@]/#/released/}")
     rm -rf "$workspace"
     mkdir -p "$workspace"
-    ln -s "$tree"/{README.md,docs,examples,src,testkit,tools} "$workspace"
+    ln -s "$tree"/{README.md,build.rs,docs,examples,fuzz,src,testkit,tests,tools} "$workspace"
     cp Cargo.lock "$workspace"
     awk -v members="$members" '
         /^\[/ { skip = /^\[workspace\]/; if (skip) print "[workspace]\nmembers = " members }

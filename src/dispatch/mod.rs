@@ -7,7 +7,7 @@
 //! - `sessions` numbers the writes of each session, and sends its keep-alives.
 //! - `routes` maps the tickets and watches of the endpoint to their owners.
 //! - `follows` keeps the local copies of followed paths up to date.
-//! - `contenders` runs the contenders for locks and elections, and the observers of elections.
+//! - `contenders` runs the contenders for locks and elections.
 //! - `dispatcher` takes the calls, and delivers the outputs.
 
 mod contenders;

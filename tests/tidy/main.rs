@@ -6,11 +6,11 @@
 mod figures;
 mod guarantees;
 mod habits;
-mod hidden_paths;
 mod imports;
 mod invariants;
 mod manual;
 mod names;
+mod one_way;
 mod quotations;
 mod references;
 mod sizes;
@@ -176,14 +176,15 @@ fn the_figures_of_the_manual_are_those_of_the_code() {
 }
 
 #[test]
-fn examples_use_documented_paths() {
-    // These are the old paths of moved items, which `#[doc(hidden)]` keeps out of the reference.
-    // The bound below only shows that the search for them works.
-    let hidden: Vec<_> = core().iter().flat_map(hidden_paths::declared).collect();
-    assert!(hidden.len() > 100, "the hidden paths were not found");
-    let documents = documents();
-    let examples = all_code().iter().chain(&documents).filter_map(hidden_paths::examples);
-    report(examples.flat_map(|example| hidden_paths::used(&example, &hidden)).collect());
+fn nothing_is_hidden_or_deprecated() {
+    let is_library =
+        |file: &&Source| ["src/", "anchors/src/"].iter().any(|it| file.path.starts_with(it));
+    report(all_code().iter().filter(is_library).flat_map(one_way::leftovers).collect());
+}
+
+#[test]
+fn examples_use_the_documented_api() {
+    report(all_code().iter().chain(&documents()).flat_map(one_way::internal_uses).collect());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The buffer between the host and the reader of a watch or an observation.
+//! The buffer between the host and the reader of a watch.
 
 use std::{
     collections::VecDeque,
@@ -44,8 +44,7 @@ impl Delivery {
     }
 }
 
-/// The buffer between a host and the reader of a stream. The producer bounds it: a watch has
-/// credit, and an observation keeps only the latest item.
+/// The buffer between a host and the reader of a stream. The credit of its watch bounds it.
 pub(crate) struct Stream<T> {
     state: Mutex<StreamState<T>>,
 }

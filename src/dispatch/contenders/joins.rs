@@ -30,7 +30,7 @@ pub(super) enum JoinStage {
     /// The contender creates its znode, or finds out whether it has done so.
     Admitted,
     /// The contender has its znode or has given up. The dispatcher's other state machines, such as
-    /// observers, create no znode and start in this stage.
+    /// shared queues, create no znode and start in this stage.
     Done,
 }
 

@@ -29,8 +29,7 @@ pub(super) struct Healing {
     /// The server's configuration as a joining member, under its number.
     joining: Config,
     /// Carries out the supervisor's membership changes. It is created on first use, because it
-    /// holds a handle, and [`Host::simulated`] replaces the handles' state after the host is
-    /// opened.
+    /// holds a handle, and a simulated host replaces the handles' state after it is assembled.
     controller: Option<Controller>,
     /// The earliest time at which the supervisor is consulted again.
     next_update: Duration,
