@@ -61,6 +61,7 @@ pub use crate::{
         state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
     },
     driver::log::Log,
+    request::{ClientKind, ClientLoad, ClientLoads, Load},
 };
 use crate::{
     config::ConfigBuilder,
@@ -78,7 +79,6 @@ pub use crate::{
     mutant::Mutant,
     namespace::Replica,
     node::{reporting::elections::Election, snapshot::transfer::BackupSummary},
-    request::{ClientKind, ClientLoad, ClientLoads, Load},
 };
 
 /// Opens a log on any file system.

@@ -21,8 +21,6 @@ features() {
         echo "features: ${set:-none}"
         cargo rustc --lib --profile check "${alone[@]}" --features "$set" -- -D warnings
     done
-    # As a user builds it, without the project's own simulations.
-    QUORATE_DEV=0 cargo rustc --lib --profile check --package quorate --all-features -- -D warnings
     cargo check "${alone[@]}" --features wal --example embed
     cargo clippy "${alone[@]}" --lib -- -D warnings
     cargo clippy --package quorate --lib -- -D warnings

@@ -69,13 +69,16 @@ pub use completion::Completion;
 pub use deletion::Deletion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
+#[cfg(any(test, feature = "zookeeper"))]
 pub(crate) use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub(crate) use position::{Acquire, Position};
 pub use scan::Scan;
 pub use session::Session;
 pub(crate) use shared::Shared;
-pub(crate) use state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest};
+#[cfg(any(test, feature = "zookeeper"))]
+pub(crate) use state::gateway::GatewayAnswer;
+pub(crate) use state::gateway::{GatewayEvent, GatewayRequest};
 pub use state::{session::SessionKey, stream::Changes, written::Written};
 pub use states::States;
 pub use watcher::Watcher;

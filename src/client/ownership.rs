@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Session, States, Written, answer::written,
+        Client, Error, LeaseState, Session, States, Written, answer::written,
         state::session::SessionCell, states::Observable,
     },
     id::Zxid,
-    op::{Check, Guard, OpError, Outcome, Txn},
+    op::{Check, Guard, OpError, Outcome},
     path::Path,
     recipes::contender::OwnZnode,
     request::RequestError,
@@ -142,16 +142,6 @@ impl Ownership {
     /// Returns whether the handle has left the queue.
     pub(super) fn has_left(&self) -> bool {
         self.has_left.load(Ordering::Acquire)
-    }
-
-    /// Submits a transaction that is applied only while the znode of this holder exists.
-    pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
-        // In a transaction with an `or_else` branch, the fence becomes an extra operation, whose
-        // result the caller must not see.
-        let (txn, has_fence_op) = txn.fenced(self.fence());
-        self.client.txn_of(&self.session, txn, move |output| {
-            if has_fence_op { without_fence(written(output)) } else { written(output) }
-        })
     }
 
     /// Waits until another contender is known to be ahead of this one.

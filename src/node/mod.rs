@@ -92,6 +92,7 @@ pub(crate) use reporting::basic_status::BasicStatus;
 pub(crate) use reporting::certificates::CertificateExpiry;
 #[cfg(feature = "driver")]
 pub(crate) use reporting::elections::ELECTION_TAG;
+#[cfg(feature = "driver")]
 pub(crate) use reporting::elections::Election;
 pub use run_loop::open::OpenError;
 pub use run_loop::ready::{
@@ -101,6 +102,7 @@ pub(crate) use run_loop::replay::ReplayBacklog;
 pub use snapshot::transfer::Image;
 
 // These are public in the module `status`.
+#[cfg_attr(not(feature = "driver"), allow(unused_imports, reason = "the driver reads some"))]
 pub(crate) use self::{
     admission::Conflict,
     cluster::releases::Upgrade,

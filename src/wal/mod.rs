@@ -35,7 +35,10 @@ pub use chore::{Chore, ChoreDone};
 pub use error::WalError;
 pub(crate) use fs::{Fs, FsFile, OsFs};
 pub use log::Wal;
-pub(crate) use memory::{Fault, Keep, MemoryFs};
+#[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
+pub(crate) use memory::MemoryFs;
+#[cfg(any(test, fuzzing, feature = "sim"))]
+pub(crate) use memory::{Fault, Keep};
 pub(crate) use names::is_store_file;
 pub use options::{WalOptions, WalStatus};
 

@@ -63,6 +63,6 @@ impl Position {
     }
 
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.ownership.txn(txn)
+        self.session.txn(txn.guard(self.fence()))
     }
 }
