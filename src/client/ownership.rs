@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Error, LeaseState, Session, States, Written, answer::written,
+        Client, Error, LeaseState, Session, States, Written,
         state::session::SessionCell, states::Observable,
     },
     id::Zxid,

@@ -9,7 +9,6 @@
 //! number `seq` identify them.
 
 pub(crate) mod access;
-mod fast;
 mod txn;
 
 use std::num::NonZeroU64;
@@ -220,11 +219,6 @@ impl CommandBatch {
             self.0.clear();
             return Some(Err(CommandError::Malformed("command")));
         };
-        // `fast` handles only simple session transactions, which make up nearly all of a log.
-        if let Some(command) = fast::session_txn(&self.0, length) {
-            self.0.advance(length);
-            return Some(Ok(command));
-        }
         let proto = proto::CommandRecord::decode(self.0.split_to(length));
         Some(proto.map_err(|_| CommandError::Malformed("command")).and_then(Command::from_proto))
     }
@@ -238,11 +232,9 @@ impl Command {
 
     /// Like `encode`, but uses the spare capacity of the empty `block` if that is sufficient.
     pub(crate) fn encode_in(&self, block: &mut BytesMut) -> Bytes {
-        if fast::encode(self, block).is_none() {
-            let proto = self.to_proto();
-            make_room(block, proto.encoded_len() + LENGTH_BYTES_MAX);
-            put_delimited(block, &proto);
-        }
+        let proto = self.to_proto();
+        make_room(block, proto.encoded_len() + LENGTH_BYTES_MAX);
+        put_delimited(block, &proto);
         block.split().freeze()
     }
 

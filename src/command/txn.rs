@@ -345,7 +345,7 @@ pub(crate) fn mode_code(mode: CreateMode) -> u32 {
 
 /// Returns the mode for `code`, or `None` if the code is unknown, or the TTL or the lease does not
 /// fit that mode.
-pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> Option<CreateMode> {
+fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> Option<CreateMode> {
     let ttl = Duration::from_millis(ttl_ms);
     Some(match code {
         5 if lease.is_none() => CreateMode::Ttl(ttl),
