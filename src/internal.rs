@@ -132,6 +132,12 @@ pub fn client_loads(client: &Client) -> Completion<ClientLoads> {
     client.client_loads()
 }
 
+/// Applies the committed entries of a host's log, without the tick that a turn would add.
+#[cfg(feature = "driver")]
+pub fn replay(host: &mut crate::driver::Host) {
+    host.drain();
+}
+
 /// Creates a gateway, through which a protocol adapter serves its clients.
 #[cfg(feature = "driver")]
 pub fn gateway(client: &Client, wake: impl Fn() + Send + Sync + 'static) -> Gateway {

@@ -134,7 +134,7 @@ macro_rules! calls {
         /// use quorate::{Consistency, Path, tree::{Detail, Filter, List, Watch}};
         /// let root: Path = "/config".parse()?;
         /// let subtree = List::of(root.clone()).recursive().with_data();
-        /// let scan = client.scan(subtree, Consistency::Linearizable).wait()?;
+        /// let mut scan = client.scan(subtree, Consistency::Linearizable).wait()?;
         /// let watch = Watch {
         ///     from: Some(scan.zxid()),
         ///     lineage: Some(scan.lineage()),
@@ -142,7 +142,7 @@ macro_rules! calls {
         ///     ..Watch::of(Filter::Subtree(root), 1024)
         /// };
         /// let later_changes = client.watch_with(watch).wait()?.without_view();
-        /// for znode in scan {
+        /// for znode in scan.blocking() {
         ///     let znode = znode?;
         ///     println!("{} = {:?}", znode.name, znode.data);
         /// }

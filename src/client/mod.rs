@@ -244,8 +244,8 @@ impl Client {
     /// retry ends any earlier handle of the session.
     ///
     /// A retry with different identities fails with
-    /// [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities) on the same node. On another
-    /// node, which a remote client may have moved to, it replaces the identities.
+    /// [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities) on the same node. On
+    /// another node, which a remote client may have moved to, it replaces the identities.
     ///
     /// Once the session has been attached again, a retry fails with
     /// [`OpError::Moved`](crate::tree::OpError::Moved). Then call [`attach`](Self::attach) with the

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Error, LeaseState, Session, States, Written,
-        state::session::SessionCell, states::Observable,
+        Client, Error, LeaseState, Session, States, Written, state::session::SessionCell,
+        states::Observable,
     },
     id::Zxid,
     op::{Check, Guard, OpError, Outcome},

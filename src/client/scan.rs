@@ -132,6 +132,7 @@ impl Scan {
     }
 
     /// Waits for the next znode. Returns `None` after the last one, and after an error.
+    #[expect(clippy::should_implement_trait, reason = "an iterator would block async code")]
     pub fn next(&mut self) -> impl Future<Output = Option<Result<Child, Error>>> + '_ {
         poll_fn(|cx| self.poll_next(cx))
     }

@@ -75,6 +75,7 @@ impl States {
     }
 
     /// Waits for the next state, without a timeout. Returns `None` after the last.
+    #[expect(clippy::should_implement_trait, reason = "an iterator would block async code")]
     pub fn next(&mut self) -> impl Future<Output = Option<LeaseState>> + Send + '_ {
         poll_fn(|cx| self.poll_next(cx))
     }

@@ -73,6 +73,7 @@ impl Watcher {
     }
 
     /// Waits for the next change, without a timeout. Returns `None` after the watch has ended.
+    #[expect(clippy::should_implement_trait, reason = "an iterator would block async code")]
     pub fn next(&mut self) -> impl Future<Output = Option<Result<Changes, Error>>> + '_ {
         std::future::poll_fn(|cx| self.poll_next(cx))
     }

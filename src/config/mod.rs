@@ -171,8 +171,8 @@ impl Config {
     /// - Zxids, session ids and lease ids continue 2^40 higher. The first leader also adds its wall
     ///   clock in microseconds to the zxid, so fencing tokens keep increasing even if the same
     ///   backup was restored before, provided that the clock has not gone back since then.
-    /// - The history restarts in a new [`Lineage`](crate::tree::Lineage), so resumed watches end with
-    ///   `Compacted`. The lineage of the backup becomes a
+    /// - The history restarts in a new [`Lineage`](crate::tree::Lineage), so resumed watches end
+    ///   with `Compacted`. The lineage of the backup becomes a
     ///   [predecessor](crate::status::Status::predecessors).
     /// - Znode versions continue from those in the backup. Read a znode again before making a write
     ///   that is conditional on its version.
@@ -477,10 +477,10 @@ impl ConfigBuilder {
     /// have acknowledged. Default: false.
     ///
     /// Use this only if the cluster cannot elect a leader because so many voters (or the only
-    /// voter) are in [`Waiting::CutTail`](crate::status::Waiting::CutTail) that the rest do not form
-    /// a quorum. **The most recently acknowledged writes may be lost.** Members that have applied
-    /// those writes stop with an error that gives the remedy. Set this option on only as many
-    /// waiting members as are needed for a quorum, restart them, and remove it afterwards.
+    /// voter) are in [`Waiting::CutTail`](crate::status::Waiting::CutTail) that the rest do not
+    /// form a quorum. **The most recently acknowledged writes may be lost.** Members that have
+    /// applied those writes stop with an error that gives the remedy. Set this option on only as
+    /// many waiting members as are needed for a quorum, restart them, and remove it afterwards.
     pub fn accept_cut_tail(mut self, accept: bool) -> Self {
         self.config.accept_cut_tail = accept;
         self

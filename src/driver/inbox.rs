@@ -105,8 +105,8 @@ impl Inbox {
     ///
     /// Returns `false` and drops the frame if the host is gone or the inbox is full. This is safe,
     /// because Raft retransmits. The host rejects an invalid frame, and counts it in its
-    /// [status](crate::status::Status::refused_frames). Never pass the messages of a worker, because
-    /// the host would trust the worker like a member.
+    /// [status](crate::status::Status::refused_frames). Never pass the messages of a worker,
+    /// because the host would trust the worker like a member.
     pub fn deliver(&self, from: NodeId, bytes: Bytes) -> bool {
         self.deliver_all(from, [bytes]) == 1
     }

@@ -344,8 +344,8 @@ impl View {
     ///
     /// # Errors
     ///
-    /// Returns [`OpError::NoLease`] if the lease does not exist. A view from [`Past`](crate::tree::Past)
-    /// has the current set of leases, not the historical one.
+    /// Returns [`OpError::NoLease`] if the lease does not exist. A view from
+    /// [`Past`](crate::tree::Past) has the current set of leases, not the historical one.
     pub fn owned(&self, lease: LeaseId, after: Option<&Path>) -> Result<Owned, OpError> {
         self.owned_and_hidden(lease, after).map(|(owned, _)| owned)
     }

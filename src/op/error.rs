@@ -106,9 +106,9 @@ pub enum OpError {
         /// The missing permission.
         right: Rights,
     },
-    /// The ACL contains [`Principal::Auth`](crate::tree::Principal::Auth), but the caller has no digest
-    /// or X.509 identity, or substituting its identities gives too many entries. Authenticate, or
-    /// name the principals.
+    /// The ACL contains [`Principal::Auth`](crate::tree::Principal::Auth), but the caller has no
+    /// digest or X.509 identity, or substituting its identities gives too many entries.
+    /// Authenticate, or name the principals.
     #[error(
         "invalid ACL for {path}: an 'auth' entry requires a digest or x509 identity, and the \
          expanded ACL must not exceed the entry limit"
@@ -187,8 +187,8 @@ pub enum OpError {
         /// The sequence number that was received.
         actual: u64,
     },
-    /// A [`View`](crate::tree::View) of a remote client was read, but only members have a copy of the
-    /// tree. This error is local and never comes from the state machine. Send a read request
+    /// A [`View`](crate::tree::View) of a remote client was read, but only members have a copy of
+    /// the tree. This error is local and never comes from the state machine. Send a read request
     /// instead.
     #[error("cannot read {path} from a view on a remote client; send a read request instead")]
     NoView {

@@ -119,7 +119,8 @@ pub enum Op {
     Grant {
         /// The requested time that the lease lasts without a keep-alive, from
         /// [`session_ttl_min`](crate::options::Limits::session_ttl_min) to
-        /// [`session_ttl_max`](crate::options::Limits::session_ttl_max). The outcome has the granted TTL.
+        /// [`session_ttl_max`](crate::options::Limits::session_ttl_max). The outcome has the
+        /// granted TTL.
         ttl: Duration,
     },
     /// Revokes an additional lease of the transaction's session and deletes its ephemeral znodes.
@@ -143,7 +144,8 @@ pub enum Op {
     ///
     /// Otherwise the outcome is [`Outcome::Created`]. The new znodes are persistent and inherit the
     /// ACL of the nearest existing ancestor, which must grant [`Rights::CREATE`]. The new parents
-    /// are empty. They count against [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) and
+    /// are empty. They count against
+    /// [`subtree_nodes_max`](crate::options::Limits::subtree_nodes_max) and
     /// [`Txn::PARENT_PATH_BYTES_MAX`]. If any part is refused, nothing changes.
     Put {
         /// The znode.

@@ -4,8 +4,8 @@ use std::ops::Bound;
 
 use crate::path::Path;
 
-/// The children that [`Op::DeleteRange`](crate::tree::Op::DeleteRange) deletes: those whose names are
-/// within all given bounds, in byte order.
+/// The children that [`Op::DeleteRange`](crate::tree::Op::DeleteRange) deletes: those whose names
+/// are within all given bounds, in byte order.
 ///
 /// ```
 /// use quorate::tree::{ChildRange, Op, Txn};

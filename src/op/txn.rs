@@ -266,8 +266,8 @@ impl Txn {
 
     /// Adds operations to run instead if a guard fails. `ops` may be empty. Repeated calls append.
     ///
-    /// The outcome is then always [`Outcome::Txn`](crate::tree::Outcome::Txn), even for one operation.
-    /// Its `held` tells which branch ran.
+    /// The outcome is then always [`Outcome::Txn`](crate::tree::Outcome::Txn), even for one
+    /// operation. Its `held` tells which branch ran.
     #[must_use]
     pub fn or_else(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
         let (then, otherwise) = match self.body {

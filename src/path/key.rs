@@ -13,8 +13,8 @@ impl Path {
     /// Encodes any bytes as a valid znode name.
     ///
     /// Names sort as their keys do. A key starts with a non-empty prefix exactly if its name starts
-    /// with the name of that prefix. Encoded keys can thus be the bounds of a [`List`](crate::tree::List)
-    /// or a [`ChildRange`](crate::tree::ChildRange).
+    /// with the name of that prefix. Encoded keys can thus be the bounds of a
+    /// [`List`](crate::tree::List) or a [`ChildRange`](crate::tree::ChildRange).
     ///
     /// | bytes | become |
     /// |---|---|

@@ -78,8 +78,8 @@ pub enum SubmitError {
         /// The value of the limit.
         max: u64,
     },
-    /// The session has exceeded its [rate limit](crate::options::ConfigBuilder::session_rate). Retry after
-    /// `retry_after`.
+    /// The session has exceeded its [rate limit](crate::options::ConfigBuilder::session_rate).
+    /// Retry after `retry_after`.
     #[error("session {session} is limited to {max} {what}: try again in {retry_after:?}")]
     RateLimited {
         /// The session.
@@ -138,8 +138,8 @@ pub enum SubmitError {
         /// The node's last applied zxid.
         applied: Zxid,
     },
-    /// The watch starts before the retained history, or in a different [`Lineage`](crate::tree::Lineage).
-    /// Read the tree again and watch from there.
+    /// The watch starts before the retained history, or in a different
+    /// [`Lineage`](crate::tree::Lineage). Read the tree again and watch from there.
     #[error(
         "cannot watch from {from}: those events were compacted or belong to another lineage, and \
          the history starts at {resume_at}; read the tree again and watch from there"

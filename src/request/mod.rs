@@ -71,8 +71,8 @@ pub enum Request {
         /// The client's identities, as authenticated by the application.
         ///
         /// A retry for the same attachment must have the same identities in the same order, or it
-        /// fails with [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities). To replace the
-        /// identities, attach the session again.
+        /// fails with [`OpError::OtherIdentities`](crate::tree::OpError::OtherIdentities). To
+        /// replace the identities, attach the session again.
         identities: Identities,
     },
     /// Attaches an existing session to this node. The response is [`Output::Session`].
@@ -153,8 +153,8 @@ pub enum Request {
     /// Existing state that exceeds a new limit is kept.
     SetLimits(Limits),
     /// Activates the rules of the release that all members run, without waiting for
-    /// [`ConfigBuilder::upgrade_delay`](crate::options::ConfigBuilder::upgrade_delay). The response is
-    /// [`Output::Reply`].
+    /// [`ConfigBuilder::upgrade_delay`](crate::options::ConfigBuilder::upgrade_delay). The response
+    /// is [`Output::Reply`].
     ///
     /// Afterwards, no member can be downgraded to an earlier release.
     FinishUpgrade,

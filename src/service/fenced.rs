@@ -91,8 +91,9 @@ impl Term {
     /// Submits a transaction like [`Service::txn`], fenced by this term.
     ///
     /// A lock creates the missing znodes at and above its path as containers. A value that
-    /// [`Op::Set`](crate::tree::Op::Set) writes to one is deleted with its znode once the lock is unused.
-    /// To keep the value, use [`Op::Put`](crate::tree::Op::Put), which makes the znode persistent.
+    /// [`Op::Set`](crate::tree::Op::Set) writes to one is deleted with its znode once the lock is
+    /// unused. To keep the value, use [`Op::Put`](crate::tree::Op::Put), which makes the znode
+    /// persistent.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.writer().txn(txn)
     }

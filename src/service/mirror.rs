@@ -142,7 +142,7 @@ impl Service {
     ///
     /// ```no_run
     /// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// for batch in service.mirror("/topics").wait()? {
+    /// for batch in service.mirror("/topics").wait()?.blocking() {
     ///     println!("{} znodes have changed", batch?.len());
     /// }
     /// # Ok(()) }

@@ -264,8 +264,8 @@ impl Service {
     /// below the cluster's minimum TTL, down to ten ticks, which is 500 ms by default.
     ///
     /// This is for remote clients. Any one member of the cluster must have enabled
-    /// [`fast_takeover`](crate::options::ConfigBuilder::fast_takeover). Until one has, the session has the
-    /// minimum TTL, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
+    /// [`fast_takeover`](crate::options::ConfigBuilder::fast_takeover). Until one has, the session
+    /// has the minimum TTL, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
     /// The [manual](crate::manual::jobs#fast-takeover) lists what interrupts a job at each TTL.
     ///
     /// ```no_run

@@ -169,8 +169,9 @@ impl Cluster {
     ///
     /// Power failures and failed writes on several members can leave too few voters to elect a
     /// leader: see [`needs_operator`](Self::needs_operator). From now on, a simulated operator then
-    /// restarts those members with [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail), as
-    /// a real one would have to. It does so only where that loses no acknowledged write, and a
+    /// restarts those members with
+    /// [`accept_cut_tail`](crate::options::ConfigBuilder::accept_cut_tail), as a real one would
+    /// have to. It does so only where that loses no acknowledged write, and a
     /// [`Violation`](super::Violation) lists each restart.
     pub fn heal(&mut self) {
         // The operator who resolves a lost quorum starts. The schedule of faults, the operator of

@@ -140,7 +140,8 @@ mod program;
 mod rng;
 mod search;
 mod severity;
-#[cfg(all(test, quorate_dev))]
+#[cfg(test)]
+#[cfg(quorate_dev)]
 mod tests;
 
 // The project's own simulations, which are not in the package (build.rs).

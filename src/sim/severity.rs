@@ -41,8 +41,8 @@ pub struct Strengths {
     /// The distribution of delays around their mean. Default: `None`, so each fault chooses one.
     pub distribution: Option<Distribution>,
     /// The drift of a clock in either direction, in parts per million. Default: up to 0.4 %. More
-    /// than half of [`max_drift_ppm`](crate::options::ConfigBuilder::max_drift_ppm) breaks the guarantees of
-    /// leases, because two clocks can drift in opposite directions.
+    /// than half of [`max_drift_ppm`](crate::options::ConfigBuilder::max_drift_ppm) breaks the
+    /// guarantees of leases, because two clocks can drift in opposite directions.
     pub drift_ppm: RangeInclusive<u32>,
     /// The size of a forward jump of a monotonic clock. Default: 10 ms to 10 s.
     pub clock_jump: RangeInclusive<Duration>,

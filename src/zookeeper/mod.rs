@@ -27,9 +27,9 @@
 //!   their sessions could expire. If it cannot confirm a `closeSession`, it closes the connection
 //!   without a response.
 //! - The znodes below `/zookeeper/quota` control the same quotas as
-//!   [`Op::SetQuota`](crate::tree::Op::SetQuota), but only if a ZooKeeper client writes them. A quota
-//!   that is set through quorate's own handles has no such znodes. A write that reduces usage is
-//!   never rejected.
+//!   [`Op::SetQuota`](crate::tree::Op::SetQuota), but only if a ZooKeeper client writes them. A
+//!   quota that is set through quorate's own handles has no such znodes. A write that reduces usage
+//!   is never rejected.
 //!
 //! # Resumed sessions
 //!

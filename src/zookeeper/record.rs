@@ -172,8 +172,8 @@ records! {
     WatchRequest<'a> {
         /// The znode's path.
         path: &'a str,
-        /// A [`WatcherType`](super::WatcherType). For `addWatch`, 0 means persistent and 1 means
-        /// persistent recursive.
+        /// A [`WatcherType`](super::code::WatcherType). For `addWatch`, 0 means persistent and 1
+        /// means persistent recursive.
         kind: i32,
     }
 
@@ -277,7 +277,7 @@ records! {
 
     /// A watch event.
     WatcherEvent<'a> {
-        /// An [`EventType`](super::EventType).
+        /// An [`EventType`](super::code::EventType).
         kind: i32,
         /// The connection state: always 3 (`SyncConnected`).
         state: i32,

@@ -2,6 +2,10 @@
 
 use crate::{Finding, source::Source};
 
+/// Parts of the paths of benchmarks, and of files that document internal items.
+const INTERNAL: [&str; 5] =
+    ["tests/simulation/", "/benches/", "wal/memory/", "wal/names.rs", "zookeeper/import.rs"];
+
 /// Finds hidden and deprecated items.
 pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -35,8 +39,7 @@ pub(super) fn internal_uses(file: &Source) -> Vec<Finding> {
 /// comments. All other lines are left empty, so that line numbers are preserved.
 fn examples(file: &Source) -> Option<Source> {
     let is_page = file.path.ends_with(".md");
-    let is_for_users =
-        !file.path.starts_with("tests/simulation/") && !file.path.contains("/benches/");
+    let is_for_users = !INTERNAL.iter().any(|part| file.path.contains(part));
     if !is_for_users || !(is_page || file.path.ends_with(".rs")) {
         return None;
     }

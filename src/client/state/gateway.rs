@@ -31,11 +31,11 @@ pub enum GatewayRequest {
     /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
     ///
     /// A client may attach its own session again to replace its identities. That fails with
-    /// [`OpError::Moved`](crate::tree::OpError::Moved) if another client has attached it meanwhile. Once
-    /// the member has sent [`GatewayAnswer::Over`], however, the request counts as that of a new
-    /// client, and takes the session back. An adapter must therefore wait for the response before
-    /// it sends the client's next write, and discard that write on `Over`. Otherwise the write
-    /// could follow those of the session's other owner.
+    /// [`OpError::Moved`](crate::tree::OpError::Moved) if another client has attached it meanwhile.
+    /// Once the member has sent [`GatewayAnswer::Over`], however, the request counts as that of a
+    /// new client, and takes the session back. An adapter must therefore wait for the response
+    /// before it sends the client's next write, and discard that write on `Over`. Otherwise the
+    /// write could follow those of the session's other owner.
     Attach {
         /// The session.
         session: SessionId,

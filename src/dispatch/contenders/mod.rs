@@ -1,7 +1,7 @@
 //! Runs the contenders for locks and elections.
 //!
-//! These are sans-IO state machines of `crate::node::recipes`. A [`Runner`] drives one [`Machine`]: it
-//! feeds the machine responses and events, and performs the machine's actions on the endpoint.
+//! These are sans-IO state machines of `crate::node::recipes`. A [`Runner`] drives one [`Machine`]:
+//! it feeds the machine responses and events, and performs the machine's actions on the endpoint.
 //!
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
 //! submits them to the endpoint, and publishes the new state to the runner's handles.

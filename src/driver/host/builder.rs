@@ -98,8 +98,8 @@ impl HostBuilder {
     /// removed with [`Client::remove`](crate::Client::remove) is not added again automatically,
     /// but a configured one that was demoted may be promoted again.
     ///
-    /// The [configured members](crate::options::ConfigBuilder::configured_members) are the servers that
-    /// should vote. They default to the founders, so list them on a server that has
+    /// The [configured members](crate::options::ConfigBuilder::configured_members) are the servers
+    /// that should vote. They default to the founders, so list them on a server that has
     /// [joined](Config::joining) later.
     pub fn self_healing(mut self) -> Self {
         self.heals = true;

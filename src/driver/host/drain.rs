@@ -11,7 +11,7 @@ use crate::{
 
 impl Host {
     /// Drains the node, and flushes its output. Returns whether there is more to drain.
-    pub(super) fn drain(&mut self) -> bool {
+    pub(crate) fn drain(&mut self) -> bool {
         let more = self.drain_node();
         self.flush_output();
         more

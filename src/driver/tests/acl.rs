@@ -185,10 +185,7 @@ fn watches_locks_and_elections_have_the_permissions_of_their_caller() {
     let next = testbed.until("the lock", |_| next.try_take());
     drop(next.expect("she was told that the first is gone"));
     let mut leader = session.campaign(&path("/ann/leader"), "1");
-    let _leader = testbed.until("the leadership", |_| leader.try_take()).expect("hers");
-    let follow = |client: &Client| crate::Service::new(client.clone()).follow_leader("/ann/leader");
-    assert_eq!(testbed.wait(follow(&owner)).expect("hers").latest(), Some("1".into()));
-    assert!(matches!(refusal(testbed.wait(follow(&world)).map(drop)), OpError::NoAuth { .. }));
+    drop(testbed.until("the leadership", |_| leader.try_take()).expect("hers"));
 }
 
 /// A session takes the identities of the client that attaches it.

@@ -125,18 +125,13 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     let client = testbed.client(1);
     let watch = client.watch(Filter::Subtree(path("/")), None);
     let mut watcher = testbed.wait(watch).expect("armed");
-    let leader = crate::Service::new(client.clone()).follow_leader("/election");
-    let mut leader = testbed.wait(leader).expect("it is loaded");
-    assert_eq!(leader.next_timeout(Duration::ZERO), Some(Ok(None)));
-    // There is one waker each for a watch, the follower of a leader and a gateway.
-    let panics = [(); 3].map(|()| Arc::new(PanickingWaker(AtomicBool::new(false))));
+    // There is one waker each for a watch and a gateway.
+    let panics = [(); 2].map(|()| Arc::new(PanickingWaker(AtomicBool::new(false))));
     let wakers = panics.clone().map(Waker::from);
     assert!(watcher.poll_next(&mut Context::from_waker(&wakers[0])).is_pending());
-    let mut next = std::pin::pin!(leader.changed());
-    assert!(Future::poll(next.as_mut(), &mut Context::from_waker(&wakers[1])).is_pending());
     // A gateway is the means by which a listener, such as ZooKeeper's, serves its clients. The host
     // calls this closure when it has events for the gateway.
-    let told = Arc::clone(&panics[2]);
+    let told = Arc::clone(&panics[1]);
     let _gateway = client.gateway(move || Arc::clone(&told).wake());
     let session = testbed.session(1);
     let mut campaign = session.campaign(&path("/election"), "me");

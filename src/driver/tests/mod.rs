@@ -383,30 +383,6 @@ fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
     assert!(held(second.state()));
 }
 
-#[test]
-fn a_leader_is_followed_through_a_new_value_and_a_succession() {
-    let mut testbed = Testbed::new();
-    let at = path("/app/leader");
-    let (one, two) = (testbed.session(1), testbed.session(2));
-    let mut first = one.campaign(&at, "one");
-    let first = testbed.until("a leader", |_| first.try_take()).expect("alone");
-    let following = crate::Service::new(testbed.client(3)).follow_leader(&at);
-    let seen = testbed.wait(following).expect("it is loaded");
-    let await_value = |testbed: &mut Testbed, value: &'static str| {
-        testbed.until(value, |_| (seen.latest() == Some(value.into())).then_some(()));
-    };
-    await_value(&mut testbed, "one");
-    let set = Op::Set { path: first.fence().path, data: "one again".into(), version: None };
-    testbed.wait(first.txn(set.into())).expect("it leads");
-    await_value(&mut testbed, "one again");
-    let mut second = two.campaign(&at, "two");
-    testbed.run(Duration::from_millis(200));
-    assert_eq!(seen.latest(), Some("one again".into()), "a candidate does not lead");
-    testbed.wait(first.release()).expect("resigned");
-    let _second = testbed.until("a successor", |_| second.try_take()).expect("it is next");
-    await_value(&mut testbed, "two");
-}
-
 /// Only reading the refusal itself may resume a session's writes. If reading a withheld write did
 /// so, one task could release the writes of another task that has not seen the refusal.
 #[test]
@@ -531,9 +507,6 @@ fn everything_that_waits_ends_with_the_host() {
     let session = testbed.session(away);
     let armed = client.watch(Filter::Node(path("/x")), None);
     let mut watcher = testbed.wait(armed).expect("armed");
-    let following = crate::Service::new(client.clone()).follow_leader("/nobody");
-    let mut seen = testbed.wait(following).expect("it is loaded");
-    assert_eq!(seen.next_timeout(Duration::ZERO), Some(Ok(None)));
     testbed.board.isolate(id(away));
     testbed.step();
     let write = client.set(&path("/x"), "", None);
@@ -553,7 +526,6 @@ fn everything_that_waits_ends_with_the_host() {
     assert!(matches!(wait.wait(), Err(Error::Closed { .. })));
     assert!(matches!(watcher.blocking().next(), Some(Err(Error::Closed { .. }))));
     assert!(watcher.blocking().next().is_none(), "told once");
-    assert!(matches!(seen.blocking().next(), Some(Err(Error::Closed { .. }))));
     let late = client.status().wait().expect_err("the host is gone");
     assert!(matches!(late, Error::Closed { submitted: false, .. }));
 }

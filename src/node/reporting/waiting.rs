@@ -53,12 +53,12 @@ pub enum Waiting {
     Tree(NodeId),
     /// This member's state differs from that of most voters. It neither votes nor serves requests
     /// until it has received the state of another member, which requires a majority of the voters
-    /// to be up. See [`Status::divergence`](crate::status::Status::divergence). Start those that are
-    /// down, and test this machine's memory.
+    /// to be up. See [`Status::divergence`](crate::status::Status::divergence). Start those that
+    /// are down, and test this machine's memory.
     GoodState,
     /// The cluster was restored from a backup, and accepts no writes or sessions until it has a
-    /// majority of the [configured voters](crate::options::ConfigBuilder::configured_voters). Start the
-    /// other members with empty directories. If the old cluster is still running, empty this
+    /// majority of the [configured voters](crate::options::ConfigBuilder::configured_voters). Start
+    /// the other members with empty directories. If the old cluster is still running, empty this
     /// directory instead, and let the member rejoin it.
     RestoredVoters {
         /// The current number of voters.

@@ -138,7 +138,8 @@ impl Connect {
     /// clamped to between 100 ms and an hour. Default: 10 s.
     ///
     /// A member also fails a request after its own
-    /// [timeout](crate::options::Limits::request_ticks_max). A write that times out may still be applied.
+    /// [timeout](crate::options::Limits::request_ticks_max). A write that times out may still be
+    /// applied.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.link = self.link.with_request_timeout(timeout);

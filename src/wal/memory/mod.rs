@@ -155,15 +155,17 @@ impl MemoryFs {
     ///
     /// ```
     /// # use std::{path::Path, sync::Arc};
-    /// # use quorate::{ClusterId, NodeId};
-    /// use quorate::{internal::MemoryFs, sim::Keep, wal::Wal};
+    /// # use quorate::{ClusterId, NodeId, internal::{Keep, MemoryFs, open_wal}, wal::WalError};
+    /// use quorate::{ClusterId, NodeId, internal::{Keep, MemoryFs, open_wal}, wal::WalError};
     /// # let (cluster, node) = (ClusterId::named("orders"), NodeId::new(1).expect("from 1 on"));
     /// let disk = MemoryFs::new();
     /// disk.record();
-    /// quorate::internal::open_wal(Arc::new(disk.clone()), Path::new("data"), cluster, node, Default::default())?;
+    /// let dir = Path::new("data");
+    /// let open = |fs| open_wal(Arc::new(fs), dir, cluster, node, Default::default());
+    /// open(disk.clone())?;
     /// for moment in disk.recorded() {
     ///     moment.crash(Keep::Nothing);
-    ///     quorate::internal::open_wal(Arc::new(moment), Path::new("data"), cluster, node, Default::default())?;
+    ///     open(moment)?;
     /// }
     /// # Ok::<(), quorate::wal::WalError>(())
     /// ```

@@ -80,6 +80,11 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
         let service = Service::with_ttl(members[0].client().clone(), testkit::wait::NEVER);
         let registration = service.register("/workers", "old").wait().unwrap();
         let lock = service.lock("/lock").acquire().wait().unwrap();
+        // The write below would wait unsent behind that of the service's own record.
+        testkit::wait::until("the record", || {
+            let records = service.list("/quorate/sessions").wait().unwrap();
+            !records.is_empty()
+        });
         // Without the other two members, the write can be submitted but not committed.
         members.truncate(1);
         let failure: Box<dyn FnOnce() -> Error> = match call {

@@ -155,6 +155,8 @@ fn every_call_ends_in_time_without_a_majority() {
     let leader = sim.wait(services[1].join_election("/leader", "me")).unwrap();
     let chief = sim.wait(services[2].join_election("/chief", "me")).unwrap();
     let term = chief.term().unwrap();
+    // A release follows the earlier writes of its service, which include its own record.
+    sim.run_for(3 * SECOND);
     sim.lose_quorum();
     sim.run_for(SECOND);
     let closing = sessions[0].clone();

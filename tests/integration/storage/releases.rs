@@ -25,7 +25,7 @@ use bytes::Buf as _;
 use fixtures::world::{Server, World, numbers};
 use flate2::read::GzDecoder;
 use quorate::{
-    Bytes, ClusterId, Config, Consistency, NodeId, Now, Path, Service,
+    Bytes, ClusterId, Config, Consistency, NodeId, Path, Service,
     driver::{Host, Inbox, MemoryNetwork, Storage},
     options::{Limits, Release},
     store::{Batch, BoxError, Change, Store},
@@ -272,8 +272,8 @@ pub(crate) fn first_host(cluster: &World) -> &Host {
 pub(crate) fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
     let mut recovered = String::new();
     for Server { host, .. } in cluster.servers.values_mut() {
-        // One turn applies the committed log. No time passes, so nothing expires.
-        host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
+        // In a turn, a sole voter would elect itself, and append further entries.
+        quorate::internal::replay(host);
         let status = host.node().status();
         assert_eq!(status.release, release);
         recovered += &format!(

@@ -70,7 +70,8 @@ pub(crate) fn yes(option: &str, text: &str) -> Result<bool, String> {
 /// Validates a listen address of the form `HOST:PORT`.
 pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String> {
     let address = text.trim();
-    if !quorate::internal::is_address(address) {
+    // The host `*` stands for all addresses.
+    if !quorate::internal::is_address(&address.replacen("*:", "any:", 1)) {
         return Err(format!("{option} must be a single HOST:PORT, not `{text}`"));
     }
     Ok(address)
@@ -109,7 +110,7 @@ mod tests {
                 "{refused}"
             );
         }
-        for typed in ["localhost:2181", " 10.0.0.1:2181 ", "[::1]:2181", "zk-1.zk.svc:0"] {
+        for typed in ["localhost:2181", " 10.0.0.1:2181 ", "[::1]:2181", "*:80", "zk-1.zk.svc:0"] {
             assert_eq!(address("--a", typed), Ok(typed.trim()));
         }
         for typed in ["", "2181", ":2181", "a", "a:", "a:b", "a:1,b:2", "http://a:1", "a:70000"] {

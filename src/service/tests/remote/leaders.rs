@@ -1,7 +1,7 @@
-//! Followers of a leader whose events an ACL hides (docs/design/service.md, "Permissions and
+//! Followers of a leader, also if an ACL hides its events (docs/design/service.md, "Permissions and
 //! locks").
 //!
-//! The tests write an election's znodes by hand: each `c-latch-N` is a candidate, and the lowest
+//! Some tests write an election's znodes by hand: each `c-latch-N` is a candidate, and the lowest
 //! `N` leads. With only the right `ADMIN`, a znode is unreadable.
 
 use super::*;
@@ -79,7 +79,7 @@ fn a_follower_of_a_leader_notices_each_change_that_an_acl_has_hidden() {
 }
 
 #[test]
-fn a_follower_of_a_quiet_election_makes_one_read_in_each_check() {
+fn a_follower_of_a_quiet_election_makes_no_reads() {
     let mut out = RemoteClient::new();
     // This waits for a Raft leader.
     out.testbed.leader();
@@ -94,6 +94,45 @@ fn a_follower_of_a_quiet_election_makes_one_read_in_each_check() {
         |out: &RemoteClient| out.testbed.hosts[1].as_ref().unwrap().node().local_load().reads;
     let before = reads(&out);
     out.run(CHECK);
-    // There are three followers, all on member 2.
-    assert_eq!(reads(&out) - before, 3);
+    assert_eq!(reads(&out), before);
+}
+
+#[test]
+fn a_leader_is_followed_through_a_new_value_and_a_succession() {
+    let mut testbed = Testbed::new();
+    let at = path("/app/leader");
+    let (one, two) = (testbed.session(1), testbed.session(2));
+    let mut first = one.campaign(&at, "one");
+    let first = testbed.until("a leader", |_| first.try_take()).expect("alone");
+    let following = Service::new(testbed.client(3)).follow_leader(&at);
+    let seen = testbed.wait(following).expect("it is loaded");
+    let await_value = |testbed: &mut Testbed, value: &'static str| {
+        testbed.until(value, |_| (seen.latest() == Some(value.into())).then_some(()));
+    };
+    await_value(&mut testbed, "one");
+    let set = Op::Set { path: first.fence().path, data: "one again".into(), version: None };
+    testbed.wait(first.txn(set.into())).expect("it leads");
+    await_value(&mut testbed, "one again");
+    let mut second = two.campaign(&at, "two");
+    testbed.run(Duration::from_millis(200));
+    assert_eq!(seen.latest(), Some("one again".into()), "a candidate does not lead");
+    testbed.wait(first.release()).expect("resigned");
+    let _second = testbed.until("a successor", |_| second.try_take()).expect("it is next");
+    await_value(&mut testbed, "two");
+}
+
+#[test]
+fn a_follower_of_an_unreadable_election_reports_the_denial_and_ends_with_its_host() {
+    let mut testbed = Testbed::new();
+    let session = testbed.session(1);
+    let mut campaign = session.campaign(&path("/election"), "me");
+    let _leader = testbed.until("a leader", |_| campaign.try_take()).unwrap();
+    testbed.wait(session.set_acl(&path("/election"), acl(Rights::ADMIN), None)).unwrap();
+
+    let following = Service::new(testbed.client(1)).follow_leader("/election");
+    let mut leader = testbed.wait(following).unwrap();
+    let error = testbed.until("the denial", |_| leader.error());
+    assert!(matches!(error.op(), Some(OpError::NoAuth { .. })), "{error}");
+    testbed.hosts[0] = None;
+    assert!(matches!(leader.blocking().last(), Some(Err(Error::Closed { .. }))));
 }

@@ -1,4 +1,4 @@
-//! A workload of random [`Service`](crate::service::Service) calls, and its checks
+//! A workload of random `Service` calls, and its checks
 //! (docs/design/testing.md, "The service workload").
 //!
 //! Each process makes calls (`instance`, `recipes`), and records them and their results in the
