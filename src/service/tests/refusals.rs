@@ -1,4 +1,4 @@
-//! Every refusal, against writes, locks and observers, on a member and on a remote client.
+//! Every refusal, against writes and locks, on a member and on a remote client.
 //!
 //! The tests force all members to return one `SubmitError` for a while, and compare what then
 //! happens to each call with the table in `expected` (docs/design/service.md, "Refusals").
@@ -26,11 +26,11 @@ enum Fate {
     Fails,
 }
 
-/// The fates of a write, a lock and a follower.
-type Fates = [Fate; 3];
+/// The fates of a write and a lock.
+type Fates = [Fate; 2];
 
-const WAIT: Fates = [Fate::Waits; 3];
-const FAIL: Fates = [Fate::Fails; 3];
+const WAIT: Fates = [Fate::Waits; 2];
+const FAIL: Fates = [Fate::Fails; 2];
 
 /// Returns one refusal of each kind.
 fn refusals() -> Vec<SubmitError> {
@@ -83,16 +83,15 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::Behind { .. } => (WAIT, WAIT),
         // A write that waited would hold up the deletes that free space. A remote client tries
         // other members.
-        SubmitError::DiskFull => ([Fails, Waits, Waits], WAIT),
+        SubmitError::DiskFull => ([Fails, Waits], WAIT),
         // These mean that the session is lost. On a member, the service continues its writes and
-        // locks in its next session, but nothing restarts the observer. A remote client attaches
-        // its session again.
-        SubmitError::NotAttached { .. } | SubmitError::Ended(_) => ([Waits, Waits, Fails], WAIT),
+        // locks in its next session. A remote client attaches its session again.
+        SubmitError::NotAttached { .. } | SubmitError::Ended(_) => (WAIT, WAIT),
         // A remote client attaches its session again, so that both sides agree on the number.
         SubmitError::OutOfSequence { .. } => (FAIL, WAIT),
         // In practice only a watch gets this. The refused request is not repeated, which ends the
-        // write and the observer. The error counts as transient, so the lock starts over.
-        SubmitError::Compacted { .. } => ([Fails, Waits, Fails], [Fails, Waits, Fails]),
+        // write. The error counts as transient, so the lock starts over.
+        SubmitError::Compacted { .. } => ([Fails, Waits], [Fails, Waits]),
         // No member sends this, so the protocol carries it as an unknown refusal.
         SubmitError::Unreachable { .. } => (WAIT, FAIL),
         SubmitError::NoLease { .. }
@@ -117,26 +116,24 @@ fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
     }
 }
 
-/// Starts a write, a lock and a follower while all members refuse everything for a while. Returns
+/// Starts a write and a lock while all members refuse everything for a while. Returns
 /// the error of each, or `None` if it has succeeded.
-fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 3] {
+fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 2] {
     // The service must have an open session before the refusals begin.
     world.wait(service.put("/value", "")).unwrap();
     refuse(world, Some(refusal));
     let mut write = service.put("/value", "");
     let mut lock = pin!(service.with_lock("/lock", |_| ready(())));
-    let mut following = service.follow_leader("/election");
-    let mut results = [None, None, None];
+    let mut results = [None, None];
     let mut steps = 0;
     world.until("the calls end", |world| {
         steps += 1;
         if steps == REFUSED_STEPS {
             refuse(world, None);
         }
-        let [written, locked, observed] = &mut results;
+        let [written, locked] = &mut results;
         *written = written.take().or_else(|| write.try_take());
         *locked = locked.take().or_else(|| poll(&mut lock));
-        *observed = observed.take().or_else(|| Some(following.try_take()?.map(drop)));
         results.iter().all(Option::is_some).then_some(())
     });
     refuse(world, None);

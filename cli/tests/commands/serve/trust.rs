@@ -42,6 +42,7 @@ impl Servers {
             .arg("serve")
             .args(["--id", &(member + 1).to_string(), "--client", &self.clients[member]])
             .args(["--peer", &self.members[member], "--peers", &peers.join(",")])
+            .args(["--found-at-once", "yes"])
             .arg("--data")
             .arg(self.data.path().join(data))
             .arg("--secret-file")
