@@ -14,7 +14,11 @@ use crate::{
 
 /// The followed znodes at one zxid. Cloning is cheap.
 #[derive(Clone, Debug)]
-pub(crate) struct Snapshot(Arc<Mutex<Znodes>>);
+pub(crate) struct Snapshot {
+    znodes: Arc<Mutex<Znodes>>,
+    /// Whether the followed path may exist although the snapshot lacks it.
+    pub(crate) may_hide_root: bool,
+}
 
 /// A snapshot that still holds a view of the whole tree. The host finishes the copy in steps,
 /// unless a reader comes first, so that an unread follower retains no old tree.
@@ -30,7 +34,11 @@ struct Znodes {
 impl Snapshot {
     /// Wraps the znodes that a member has sent.
     pub(crate) fn received(copied: Vec<ZnodeEntry>) -> Self {
-        Self(Arc::new(Mutex::new(Znodes { copied, rest: None })))
+        Self::new(Znodes { copied, rest: None })
+    }
+
+    fn new(znodes: Znodes) -> Self {
+        Self { znodes: Arc::new(Mutex::new(znodes)), may_hide_root: true }
     }
 
     /// Begins to copy znodes of a member's own tree. Copying a large subtree at once would hold up
@@ -39,14 +47,14 @@ impl Snapshot {
         let mut znodes = Znodes { copied: Vec::new(), rest: Some(contents) };
         cost::count(Unit::Event, znodes.copy(FIRST_STEP_ZNODES));
         let is_unfinished = znodes.rest.is_some();
-        let znodes = Arc::new(Mutex::new(znodes));
-        let unfinished = is_unfinished.then(|| UnfinishedCopy(Arc::downgrade(&znodes)));
-        (Self(znodes), unfinished)
+        let snapshot = Self::new(znodes);
+        let unfinished = is_unfinished.then(|| UnfinishedCopy(Arc::downgrade(&snapshot.znodes)));
+        (snapshot, unfinished)
     }
 
     /// Returns the znodes, each after its ancestors.
     pub(crate) fn into_znodes(self) -> impl Iterator<Item = (Path, Content)> {
-        let Znodes { copied, rest } = match Arc::try_unwrap(self.0) {
+        let Znodes { copied, rest } = match Arc::try_unwrap(self.znodes) {
             Ok(only) => only.into_inner(),
             Err(shared) => {
                 let mut znodes = shared.lock();

@@ -24,13 +24,13 @@ impl Follows {
         let filter = self.groups[&id].any_cell().filter();
         let (snapshot, unfinished) = Snapshot::of(Contents::new(view, &filter));
         self.copies.extend(unfinished);
-        self.load(id, zxid, &snapshot);
+        self.load(id, zxid, snapshot);
         self.set_in_sync(id);
     }
 
     /// Replaces the state of a group with the znodes that a member has sent.
     pub(in crate::dispatch) fn load_znodes(&mut self, id: u64, zxid: Zxid, nodes: Vec<ZnodeEntry>) {
-        self.load(id, zxid, &Snapshot::received(nodes));
+        self.load(id, zxid, Snapshot::received(nodes));
     }
 
     /// Records that the watch of a group has caught up after its snapshot, and completes the calls
@@ -71,13 +71,14 @@ impl Follows {
     }
 
     /// Starts a new feed for the changes after the snapshot at `zxid`.
-    fn load(&mut self, id: u64, zxid: Zxid, snapshot: &Snapshot) {
+    fn load(&mut self, id: u64, zxid: Zxid, mut snapshot: Snapshot) {
         self.stop_merging(id);
         self.reloads.remove(&id);
         let Some(group) = self.groups.get_mut(&id) else { return };
         // The member's report precedes the snapshot. A single znode that has become unreadable
         // keeps its last value, because its absence would look like a deletion.
         let is_hidden = group.any_cell().scope == Scope::Value && group.access.denial.is_some();
+        snapshot.may_hide_root = group.access.denial.is_some() || !group.access.has_reports;
         let feed = Arc::new(Feed::after(zxid));
         cost::count(Unit::Change, group.cells.len());
         for cell in group.cells.values() {

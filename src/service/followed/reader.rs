@@ -117,7 +117,7 @@ impl Reader {
     ) -> BTreeMap<Path, T> {
         // The host keeps a hidden single value, and a recipe decides itself what an absence means.
         let keeps_hidden = cell.is_of_application && cell.scope != Scope::Value && !copy.is_empty();
-        let mut gaps = Gaps::below(&cell.path);
+        let mut gaps = Gaps::new(snapshot.may_hide_root.then_some(&cell.path));
         let znodes = snapshot.into_znodes().inspect(|(path, content)| {
             if keeps_hidden {
                 gaps.add(path, content.stat.children);
@@ -150,15 +150,15 @@ impl Reader {
 /// The places at which a snapshot lacks znodes that exist. A znode whose children are all in the
 /// snapshot has no hidden one, so a reload usually needs no reads.
 struct Gaps<'a> {
-    /// The followed path, unless the snapshot has it.
+    /// The followed path, unless the snapshot has it or it is known to be absent.
     missing_root: Option<&'a Path>,
     /// The znodes of which the snapshot lacks children, each with their number.
     parents: HashMap<Path, u64, FixedState>,
 }
 
 impl<'a> Gaps<'a> {
-    fn below(root: &'a Path) -> Self {
-        Self { missing_root: Some(root), parents: HashMap::default() }
+    fn new(missing_root: Option<&'a Path>) -> Self {
+        Self { missing_root, parents: HashMap::default() }
     }
 
     /// Records a znode of the snapshot, after its ancestors.

@@ -189,8 +189,8 @@ impl Scene {
                 faults.push(format!("no warning says why the {kind} is down"));
             }
             let shows_errors = has_caller || kind.starts_with("follower");
-            if shows_errors && !error.is_some_and(|e| names_cause(&e.to_string())) {
-                faults.push(format!("the {kind} shows no error"));
+            if shows_errors && !error.as_ref().is_some_and(|e| names_cause(&e.to_string())) {
+                faults.push(format!("the {kind} does not show the cause: {error:?}"));
             }
         }
 
