@@ -13,18 +13,21 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     parse(&decode(&bytes)).map_err(|why| Failure::in_file(file, why))
 }
 
-/// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none. Invalid
-/// bytes, as in a comment in Latin-1, become U+FFFD, so [`check`] each value that is used.
+/// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none.
+///
+/// If the file has invalid bytes, as in a comment in Latin-1, only its ASCII characters are
+/// certain. The others become U+FFFD, so [`check`] each value that is used.
 pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    UTF_8.decode(bytes).0
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed { text.replace(|c: char| !c.is_ascii(), "\u{fffd}").into() } else { text }
 }
 
 /// Fails if the value of `name` could not be decoded.
 pub(crate) fn check(name: &str, value: &str) -> Result<(), String> {
     if value.contains(char::REPLACEMENT_CHARACTER) {
         return Err(format!(
-            "the value of {name} is not valid UTF-8: save the file as UTF-8, or write the \
-             character as an escape such as \\u00e9"
+            "the value of {name} is not ASCII, and the file is not valid UTF-8: save the whole \
+             file as UTF-8, or write the character as an escape such as \\u00e9"
         ));
     }
     Ok(())
@@ -100,7 +103,7 @@ mod tests {
     fn common_encodings_are_read() {
         let utf16: Vec<u8> = "\u{feff}a=\u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in
-            ["a=\u{e9}".as_bytes(), "\u{feff}a=\u{e9}".as_bytes(), b"# \xe9\na=\xc3\xa9", &utf16]
+            ["a=\u{e9}".as_bytes(), "\u{feff}a=\u{e9}".as_bytes(), b"# \xe9\na=\\u00e9", &utf16]
         {
             assert_eq!(pairs(bytes), ["a|\u{e9}"], "{bytes:?}");
         }

@@ -488,7 +488,7 @@ impl Client {
         self.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    #[cfg(any(feature = "tcp", feature = "zookeeper"))]
+    #[cfg(any(feature = "sim", feature = "tcp", feature = "zookeeper"))]
     pub(crate) fn mailbox(&self) -> &mailbox::Mailbox {
         &self.shared.mailbox
     }

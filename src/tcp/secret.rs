@@ -78,7 +78,7 @@ pub fn read_password(path: impl AsRef<Path>) -> Result<String, TcpError> {
     // A password that was given in place of its file can look like any path.
     let bytes = read_file(path).map_err(|error| match error {
         TcpError::SecretFile { source, .. } if !path.exists() => {
-            TcpError::SecretFile { path: "(name not shown)".into(), source }
+            TcpError::SecretFile { path: "with the password (name not shown)".into(), source }
         }
         error => error,
     })?;

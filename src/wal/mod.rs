@@ -37,7 +37,7 @@ pub(crate) use fs::{Fs, FsFile, OsFs};
 pub use log::Wal;
 #[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
 pub(crate) use memory::MemoryFs;
-#[cfg(any(test, fuzzing, feature = "sim"))]
+#[cfg(any(test, feature = "sim"))]
 pub(crate) use memory::{Fault, Keep};
 pub(crate) use names::is_store_file;
 pub use options::{WalOptions, WalStatus};

@@ -111,11 +111,16 @@ pub(crate) mod samples;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::connection::Connection;
 #[cfg(feature = "tls-no-provider")]
 pub use self::secure::SecurePort;
+#[cfg(any(test, fuzzing, quorate_dev))]
+#[allow(
+    unused_imports,
+    reason = "the tests, the simulations and the fuzz targets each use a part"
+)]
 pub(crate) use self::{
     code::{ErrorCode, OpCode},
-    connection::Connection,
     record::*,
     request::Request,
     response::{PartResponse, Response},

@@ -168,6 +168,7 @@ impl Node {
 
     /// Confirms a write, and takes the messages that were waiting for it. Unlike
     /// [`ready`](Self::ready), this returns them even if a later write blocks the node.
+    #[cfg(any(test, feature = "driver"))]
     pub(crate) fn confirm_and_take(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
         self.confirm(token)?;
         Ok(mem::take(&mut self.drain.messages))

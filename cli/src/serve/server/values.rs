@@ -45,7 +45,7 @@ pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
 
 /// Parses a size such as `4194304`, `4M` or `4 MiB`. The default unit is bytes.
 pub(crate) fn size(option: &str, text: &str) -> Result<usize, String> {
-    let number = text.trim().to_lowercase().replace("bytes", "b");
+    let number = text.trim().trim_start_matches('+').to_lowercase().replace("bytes", "b");
     let size = parse_size::Config::new().with_binary().parse_size(number).ok();
     let size = size.and_then(|size| usize::try_from(size).ok());
     size.filter(|size| *size > 0)
@@ -126,7 +126,7 @@ mod tests {
     fn sizes_and_switches_are_taken_as_they_are_typed() {
         for (typed, bytes) in [
             ("4194304", 4 << 20),
-            (" 4M", 4 << 20),
+            (" +4M", 4 << 20),
             ("4 MiB", 4 << 20),
             ("512k", 512 << 10),
             ("4_096 Bytes", 4 << 10),

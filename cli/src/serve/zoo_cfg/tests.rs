@@ -307,8 +307,14 @@ fn only_a_value_that_is_used_must_be_utf_8() {
     assert_eq!(parse(b"# caf\xe9\nclientPort=2181\nowner=Ren\xe9", &[]), Ok(()));
     let log_dir = b"clientPort=2181\ndataLogDir=/donn\xe9es";
     assert_eq!(parse(log_dir, &["dataLogDir"]), Ok(()));
-    for (bytes, key) in [(&log_dir[..], "dataLogDir"), (b"clientPort=2181\xa0", "clientPort")] {
+    // Beside Latin-1, bytes that look like UTF-8 may have been meant as either.
+    let mixed = b"# caf\xe9\nclientPort=2181\ndataLogDir=/donn\xc3\xa9es";
+    for (bytes, key) in [
+        (&log_dir[..], "dataLogDir"),
+        (mixed, "dataLogDir"),
+        (b"clientPort=2181\xa0", "clientPort"),
+    ] {
         let error = parse(bytes, &[]).unwrap_err();
-        assert!(error.contains(&format!("{key} is not valid UTF-8")), "{error}");
+        assert!(error.contains(&format!("{key} is not ASCII")), "{error}");
     }
 }
