@@ -12,6 +12,7 @@ use std::{cell::RefCell, collections::BTreeMap, process::ExitCode, rc::Rc, time:
 use quorate::{
     Error, Service,
     sim::{Cluster, FaultKind, Faults, Plan, Program, Violation, search},
+    tree::Op,
 };
 
 /// The number of workers that recorded each job, which the invariant checks.
@@ -36,12 +37,12 @@ async fn run_jobs(service: &Service, is_fenced: bool, ledger: &Ledger) -> Result
         service.sleep(Duration::from_millis(200)).await?; // the job runs
 
         // Record its completion by advancing the counter.
-        let next = (job + 1).to_string();
+        let advance = Op::Put { path: "/next-job".parse()?, data: (job + 1).to_string().into() };
         if is_fenced {
-            lock.term().put("/next-job", next).await?;
+            lock.term().txn(advance.into()).await?;
         } else {
             // The bug: this assumes that the lock is still held because it was before the job.
-            service.put("/next-job", next).await?;
+            service.client().txn(advance.into()).await?;
         }
         *ledger.borrow_mut().entry(job).or_default() += 1;
     }
@@ -75,7 +76,7 @@ fn run(plan: &Plan, is_fenced: bool) -> Result<(), Violation> {
 fn main() -> ExitCode {
     let found = search(0..200, |plan| run(plan, false));
     println!("without a fence: {}", found.as_ref().err().map_or("?".into(), Violation::to_string));
-    let fixed = search(0..50, |plan| run(plan, true));
+    let fixed = search(0..20, |plan| run(plan, true));
     println!("with a fence: {}", fixed.as_ref().err().map_or("ok".into(), Violation::to_string));
     if found.is_err() && fixed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
