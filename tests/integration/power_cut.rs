@@ -18,10 +18,9 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     ClusterId, Config, NodeId, Now, Path,
-    internal::{Fault, Fs, MemoryFs},
+    internal::{Fault, Fs, Keep, MemoryFs},
     node::{Node, Output, Request, Seq, Ticket, Token, Write},
     options::Limits,
-    sim::Keep,
     tree::{CreateMode, Identities, List, Op, Outcome, PathPrefix, Secret, SessionId, Txn},
     wal::{Wal, WalOptions},
 };

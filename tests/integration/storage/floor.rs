@@ -12,9 +12,8 @@ use fixtures::world::{World, numbers};
 use quorate::{
     Bytes, ClusterId, Config, Host, NodeId, Path, Service,
     client::{Completion, Written},
-    internal::{Fault, Fs as _, MemoryFs},
+    internal::{Fault, Fs as _, Keep, MemoryFs},
     options::{ConfigBuilder, Release},
-    sim::Keep,
     tree::{List, Op},
     wal::WalOptions,
 };
