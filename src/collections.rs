@@ -78,7 +78,6 @@ pub(crate) trait CollectOrdered: Iterator + Sized {
 impl<I: Iterator> CollectOrdered for I {}
 
 /// Sorts `items` as [`sort_by_key`] does, by their own order.
-#[cfg(any(feature = "wal", test))]
 pub(crate) fn sort<T: Ord>(items: &mut [T]) {
     let order = sorted_positions(items.len(), &|left, right| items[left].cmp(&items[right]));
     permute(order, &mut |left, right| items.swap(left, right));

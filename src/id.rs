@@ -363,21 +363,31 @@ impl fmt::Debug for Lineage {
 /// to another member. Only its SHA-256 hash is written to the log and to disk, and the `Debug`
 /// output is redacted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Secret([u8; 16]);
+pub struct Secret {
+    bytes: [u8; 16],
+    is_attachable: bool,
+}
 
 impl Secret {
     /// Creates a secret from bytes, which must come from a secure random source.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
-        Self(bytes)
+        Self { bytes, is_attachable: true }
+    }
+
+    /// Creates the secret of a session that no client can attach. It has a hash that no secret
+    /// [from bytes](Self::from_bytes) has, so `bytes` need only be unique, and may be guessed.
+    pub(crate) const fn unattachable(bytes: [u8; 16]) -> Self {
+        Self { bytes, is_attachable: false }
     }
 
     /// Returns the bytes of the secret, for handing to the client that owns it.
     pub const fn to_bytes(self) -> [u8; 16] {
-        self.0
+        self.bytes
     }
 
     pub(crate) fn hash(&self) -> SecretHash {
-        SecretHash(Sha256::digest(self.0).into())
+        let suffix: &[u8] = if self.is_attachable { b"" } else { b"unattachable" };
+        SecretHash(Sha256::new().chain_update(self.bytes).chain_update(suffix).finalize().into())
     }
 }
 

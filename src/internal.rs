@@ -60,7 +60,7 @@ pub use crate::{
         gateway::Gateway,
         state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
     },
-    driver::log::Log,
+    disk::log::Log,
     request::{ClientKind, ClientLoad, ClientLoads, Load},
 };
 use crate::{

@@ -194,6 +194,8 @@ mutants! {
     // Recipes.
     OrderOfNames, "order-of-names", "recipes", "contenders queue by name, not by number";
     HeldPastLease, "held-past-lease", "recipes", "a holder ignores its lease deadline";
+    CallHeldPastLease, "call-held-past-lease", "run-loop", "a node's lock ignores its deadline";
+    CallOvertakes, "call-overtakes", "run-loop", "a node's write overtakes an earlier read";
     WriterJoinsReaders, "writer-joins-readers", "recipes", "a writer does not wait for readers";
     ExtraPermit, "extra-permit", "recipes", "a semaphore grants one permit more than its limit";
     OnePermitAtATime, "one-permit-at-a-time", "recipes", "a semaphore serves its waiters serially";

@@ -14,6 +14,8 @@ mod readers;
 mod remote;
 mod samples;
 
+#[cfg(any(test, fuzzing))]
+mod calls;
 #[cfg(all(test, quorate_dev))]
 mod fault_schedule;
 #[cfg(any(test, fuzzing))]
@@ -78,6 +80,7 @@ pub const TARGETS: &[Target] = &[
     target("schedule", schedule_fuzzing::run, schedule_fuzzing::seeds, (2_000, 100)),
     #[cfg(feature = "tcp")]
     target("anchor", anchor_fuzzing::run, anchor_fuzzing::seeds, (4_000, 100)),
+    target("calls", calls::run, calls::seeds, (160, 400)),
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, quorate_dev))]
@@ -122,7 +125,7 @@ mod tests {
         )*};
     }
 
-    takes_mutated_inputs! { frame entry snapshot path log manifest model }
+    takes_mutated_inputs! { frame entry snapshot path log manifest model calls }
     takes_mutated_inputs! { #[ignore = "slow"] open #[ignore = "slow"] peer_message }
 
     #[cfg(feature = "driver")]

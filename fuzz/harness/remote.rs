@@ -101,7 +101,9 @@ fn busy() -> crate::remote::Link {
         id::{Lineage, Secret, SessionId, Zxid},
         op::Filter,
         remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
-        request::{Attachment, Caller, Consistency, Endpoint as _, Read, ReadOp, Seq, Watch},
+        request::{
+            Attachment, Caller, Consistency, Read, ReadOp, Seq, SessionEndpoint as _, Watch,
+        },
     };
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
     // The closure is the link's source of random bytes. Its value is arbitrary, as are the secret

@@ -1,7 +1,8 @@
 //! The result of a read, and the decoders that turn an endpoint's `Output` into a typed result.
 
+pub(crate) use crate::session::written::written;
 use crate::{
-    client::{Error, Written, completion::Promise},
+    client::{Error, completion::Promise},
     id::Zxid,
     request::{Output, ReadOutcome},
 };
@@ -25,18 +26,6 @@ pub(crate) fn found(output: Result<Output, Error>) -> Result<Answer, Error> {
     match output? {
         Output::Read { zxid, result, .. } => Ok(Answer { zxid, outcome: result? }),
         _ => Err(Error::unexpected_read_response()),
-    }
-}
-
-/// Decodes the output of a transaction.
-pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
-    let Output::Reply { zxid, result, .. } = output? else {
-        return Err(Error::unexpected_write_response());
-    };
-    match result? {
-        Some(outcome) => Ok(Written { zxid, outcome }),
-        // A transaction always has an outcome. Only other commands lack one.
-        None => Err(Error::unexpected_write_response()),
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Client, Completion, Session, States, Written, calls::pick, state::expiry::Expiry,
+        Client, Completion, Session, Shared, States, Written, calls::pick, state::expiry::Expiry,
         states::Observable,
     },
     id::LeaseId,
@@ -86,12 +86,12 @@ impl LeaseState {
     ///
     /// This is a safety rule. The caller has read `until` before this reads the clock, so a delay
     /// between the two readings can only make the result more conservative.
-    pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
+    pub(super) fn at_deadline(until: Duration, shared: &Shared) -> Self {
         // A stopped host sends no keep-alives, and would not report the end of the lease. After a
         // `fork`, the lease is the parent's.
-        if client.is_stopped() || client.is_forked() {
+        if shared.timers.is_stopped() || shared.signal.loop_thread().is_forked() {
             Self::Lost
-        } else if client.now() < until || Mutant::HeldPastLease.active() {
+        } else if shared.clock.now() < until || Mutant::HeldPastLease.active() {
             Self::Held { until }
         } else {
             Self::Suspended
@@ -137,7 +137,7 @@ impl Lease {
         if self.cell.is_over() || session.cell().is_lost() {
             return LeaseState::Lost;
         }
-        LeaseState::at_deadline(self.until(), session.client())
+        LeaseState::at_deadline(self.until(), session.client().shared())
     }
 
     /// Returns a stream of the lease's state changes. Dropping the last handle of the lease also

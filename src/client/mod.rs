@@ -18,7 +18,6 @@ pub(crate) mod call;
 mod calls;
 pub(crate) mod completion;
 mod deletion;
-mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
 pub(crate) mod gateway;
@@ -67,8 +66,6 @@ use crate::{
 pub use answer::Answer;
 pub use completion::Completion;
 pub use deletion::Deletion;
-pub use error::Error;
-pub(crate) use error::NodeGone;
 #[cfg(any(test, feature = "zookeeper"))]
 pub(crate) use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
@@ -79,11 +76,15 @@ pub(crate) use shared::Shared;
 #[cfg(any(test, feature = "zookeeper"))]
 pub(crate) use state::gateway::GatewayAnswer;
 pub(crate) use state::gateway::{GatewayEvent, GatewayRequest};
-pub use state::{session::SessionKey, stream::Changes, written::Written};
+pub use state::{session::SessionKey, stream::Changes};
 pub use states::States;
 pub use watcher::Watcher;
 
-pub use crate::task::Clock;
+pub(crate) use crate::session::NodeGone;
+pub use crate::{
+    session::{Error, written::Written},
+    task::Clock,
+};
 
 /// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
 /// [module documentation](self).

@@ -16,14 +16,13 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Error, LeaseState, Session, States, Written, state::session::SessionCell,
-        states::Observable,
+        Client, LeaseState, Session, States, state::session::SessionCell, states::Observable,
     },
     id::Zxid,
-    op::{Check, Guard, OpError, Outcome},
+    op::Guard,
     path::Path,
     recipes::contender::OwnZnode,
-    request::RequestError,
+    session::contenders::Standing,
     task::{Notify, Subscription},
 };
 
@@ -47,29 +46,6 @@ pub(crate) struct Ownership {
     is_incomplete: AtomicBool,
     /// Notified when `standing`, `has_left` or `is_incomplete` changes.
     changed: Notify,
-}
-
-/// A contender's position, as the host last reported it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
-    /// The number of contenders ahead, once that is known.
-    Waiting(Option<usize>),
-    /// No conflicting contender is ahead, so this one holds the lock.
-    First,
-    /// The znode is gone, or the contender has failed.
-    Lost,
-}
-
-impl Standing {
-    /// Returns whether the host may report `next` after this position. A holder never waits again,
-    /// and a lost position is never regained.
-    fn may_become(self, next: Self) -> bool {
-        match self {
-            Self::Waiting(_) => true,
-            Self::First => !matches!(next, Self::Waiting(_)),
-            Self::Lost => next == Self::Lost,
-        }
-    }
 }
 
 impl Ownership {
@@ -179,7 +155,7 @@ impl Ownership {
     /// Returns the condition that a transaction meets while the holder's znode exists. Comparing
     /// the czxid excludes a later znode with the same path.
     pub(crate) fn fence(&self) -> Guard {
-        Guard { path: self.path().clone(), check: Check::Czxid(self.token()) }
+        self.znode().fence()
     }
 
     /// Returns the czxid of the holder's znode, which grows with each holder.
@@ -224,25 +200,5 @@ impl fmt::Debug for Ownership {
             .field("standing", &standing)
             .field("znode", &self.znode.get())
             .finish_non_exhaustive()
-    }
-}
-
-/// Removes the fence from the result of a transaction that has it as its first operation.
-pub(crate) fn without_fence(done: Result<Written, Error>) -> Result<Written, Error> {
-    match done {
-        // `held` tells which branch has run. Both branches start with the fence.
-        Ok(Written { zxid, outcome: Outcome::Txn { held, results } }) => {
-            let results = results.into_iter().skip(1).collect();
-            Ok(Written { zxid, outcome: Outcome::Txn { held, results } })
-        }
-        Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
-            let error = match index.checked_sub(1) {
-                Some(index) => OpError::InTxn { index, cause },
-                // The fence itself has failed, which is reported like any failed guard.
-                None => *cause,
-            };
-            Err(Error::Request(RequestError::Op(error)))
-        }
-        done => done,
     }
 }

@@ -4,9 +4,9 @@
 //! The host polls the tasks in its turns, so they need no thread or runtime of the application.
 
 use std::{
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, Weak},
-    task::Poll,
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -118,6 +118,36 @@ impl Client {
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         if self.is_forked() { Err(Error::Forked) } else { self.block_on(call) }
+    }
+
+    /// Polls `future` once without an executor, and returns its output if it is ready. When it can
+    /// go on, it asks the host of this client for a turn, so poll it again after each turn.
+    ///
+    /// This is for an async block, or a call that has no `try_take`. Do not poll a future again after
+    /// it has completed.
+    ///
+    /// ```no_run
+    /// # fn example(mut host: quorate::Host, service: quorate::Service) {
+    /// let mut copy = std::pin::pin!(async {
+    ///     let value = service.get("/from").await?;
+    ///     service.put("/to", value.unwrap_or_default()).await
+    /// });
+    /// let result = loop {
+    ///     let turn = host.turn(host.now());
+    ///     // Send `turn.messages` here.
+    ///     match service.client().poll(copy.as_mut()) {
+    ///         Some(result) => break result,
+    ///         None => host.wait(turn.timeout),
+    ///     }
+    /// };
+    /// # }
+    /// ```
+    pub fn poll<F: Future + ?Sized>(&self, future: Pin<&mut F>) -> Option<F::Output> {
+        let waker = Waker::from(Arc::clone(&self.shared.signal));
+        match future.poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => Some(output),
+            Poll::Pending => None,
+        }
     }
 
     /// Runs `future` on this thread. Panics if it waits for a host that needs this thread.

@@ -274,10 +274,15 @@ impl SessionCell {
 
     /// Returns the session's state according to `client`'s clock.
     pub(crate) fn state(&self, client: &Client) -> LeaseState {
+        self.state_on(client.shared())
+    }
+
+    /// Returns the session's state according to the clock of its host.
+    pub(crate) fn state_on(&self, shared: &super::Shared) -> LeaseState {
         if self.is_lost() {
             return LeaseState::Lost;
         }
-        LeaseState::at_deadline(self.until(client), client)
+        LeaseState::at_deadline(self.expiry.until(&shared.clock), shared)
     }
 }
 

@@ -1,6 +1,6 @@
-//! Identifiers of the owners of requests, sessions and watches.
+//! Identifiers of the clients in other processes, which own requests, sessions and watches.
 
-use crate::{flow::Source, request::WatchId};
+use crate::flow::Source;
 
 /// A *connection*: a client in another process that this member serves.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -39,18 +39,4 @@ impl ConnectionId {
             if self.protocol == ClientProtocol::Remote { self.number } else { ALL_GATEWAY_CLIENTS };
         Source::Connection { queue: self.queue, number }
     }
-}
-
-/// The kind of request whose response a runner waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RequestKind {
-    /// A transaction that creates or deletes a contender's znode.
-    Submit,
-    /// A page of the children of a lock or an election.
-    List,
-    /// The data and stat of one znode.
-    Get,
-    /// The periodic check that the znode under this watch has not changed without an event
-    /// (`contenders/sweep.rs`).
-    Exists(WatchId),
 }

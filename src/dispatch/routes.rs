@@ -1,17 +1,9 @@
-//! The routing tables from an endpoint's tickets and watches to their owners.
+//! The owners of the requests and watches that a host has on its endpoint.
 //!
 //! The outputs for connections are queued here for the *server*, the part of a member's host that
 //! serves all connections.
 
-use std::{
-    cell::Cell,
-    collections::{HashMap, VecDeque},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
-
-use foldhash::fast::FixedState;
+use std::{cell::Cell, collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use crate::{
     client::{
@@ -23,52 +15,30 @@ use crate::{
             writes::QueuedWrite,
         },
     },
-    collections,
-    dispatch::{
-        ids::{ConnectionId, RequestKind},
-        sessions::{SessionWrite, Sessions},
-    },
+    dispatch::{ids::ConnectionId, sessions::SessionOwner},
     id::{LeaseId, Lineage, Secret, SessionId, Zxid},
-    namespace::outcome_bytes,
     op::Identities,
     request::{
-        Access, ClaimStatus, Detach, Endpoint, Load, Output, Read, RequestError, SubmitError,
-        Ticket, Unknown, Watch, WatchEnd, WatchId,
+        Access, ClaimStatus, Detach, Endpoint, Load, Output, Read, SubmitError, Ticket, Watch,
+        WatchEnd,
     },
+    session::routes::{self, Owners, RequestKind},
     task::wake,
 };
 
-/// The owner of each request and watch that the dispatcher has on its endpoint.
+/// The routing tables of a host.
+pub(crate) type Routes = routes::Routes<Clients>;
+
+/// The handles and connections of a host.
 #[derive(Default)]
-pub(crate) struct Routes {
-    pub(crate) sessions: Sessions,
-    /// The requests in flight.
-    requests: HashMap<Ticket, PendingRequest, FixedState>,
-    watches: HashMap<WatchId, WatchOwner, FixedState>,
+pub(crate) struct Clients {
     /// The outputs that the host's server has yet to take.
     routed: VecDeque<(ConnectionId, Routed)>,
     /// The counts of responses and events for the handles in this process.
     pub(crate) local_load: Load,
-    /// The start of the current turn.
-    pub(crate) now: Duration,
-    /// The part of its timeout that the call which is being submitted has spent in a queue.
-    pub(super) queued_for: Duration,
-    /// A lower bound for [`PendingRequest::called_at`] of the requests that have not timed out.
-    oldest_request_at: Duration,
     /// The counts of submitted requests, which tests read.
     #[cfg(test)]
     pub(super) submitted: crate::client::state::test_hooks::RequestCounts,
-}
-
-/// A request in flight.
-struct PendingRequest {
-    waiter: Waiter,
-    /// The sequence number, if the request is a write of a session.
-    write: Option<SessionWrite>,
-    /// The time from which the timeout counts.
-    called_at: Duration,
-    /// The time from which the latency counts.
-    requested_at: Duration,
 }
 
 /// The recipient of a response.
@@ -157,23 +127,28 @@ pub(crate) enum Routed {
     Claim(u64, ClaimStatus),
 }
 
-impl Routes {
-    /// Registers the recipient of a response.
-    pub(crate) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
-        #[cfg(test)]
-        {
-            self.submitted.all += 1;
-            self.submitted.writes += u64::from(
-                write.is_some() || matches!(waiter, Waiter::Opened(..) | Waiter::Attached(..)),
-            );
-        }
-        let called_at = self.now.saturating_sub(self.queued_for);
-        self.oldest_request_at = self.oldest_request_at.min(called_at);
-        let request = PendingRequest { waiter, write, called_at, requested_at: self.now };
-        let before = self.requests.insert(ticket, request);
-        debug_assert!(before.is_none(), "{ticket:?} has two recipients");
+impl Owners for Clients {
+    type Session = SessionOwner;
+    type Waiter = Waiter;
+    type Watch = WatchOwner;
+
+    fn runner_waiter(id: u64, kind: RequestKind) -> Waiter {
+        Waiter::Runner(id, kind)
     }
 
+    fn runner_watch(id: u64) -> WatchOwner {
+        WatchOwner::Runner(id)
+    }
+
+    #[cfg(test)]
+    fn count_request(&mut self, waiter: &Waiter, is_session_write: bool) {
+        let is_opening = matches!(waiter, Waiter::Opened(..) | Waiter::Attached(..));
+        self.submitted.all += 1;
+        self.submitted.writes += u64::from(is_session_write || is_opening);
+    }
+}
+
+impl Routes {
     /// Submits a handle's read, and registers its waiter. Fails `promise` if the read is refused.
     pub(super) fn read<T>(
         &mut self,
@@ -196,125 +171,33 @@ impl Routes {
         }
     }
 
-    /// Times out the waiters of requests made before `cutoff`. The requests stay in flight.
-    pub(super) fn give_up(&mut self, cutoff: Duration) {
-        // Most calls find nothing to do, and need not visit every request.
-        if self.oldest_request_at >= cutoff {
-            return;
-        }
-
-        self.oldest_request_at = self.now;
-        let mut tickets = Vec::new();
-        for (&ticket, pending) in &self.requests {
-            if pending.called_at < cutoff {
-                tickets.push(ticket);
-            } else {
-                self.oldest_request_at = self.oldest_request_at.min(pending.called_at);
-            }
-        }
-
-        // Fail the callers in the order of their requests, and not in that of the hash map.
-        collections::sort(&mut tickets);
-        for ticket in tickets {
-            if let Some(pending) = self.requests.get_mut(&ticket) {
-                pending.waiter.give_up();
-            }
-        }
-    }
-
     /// Returns whether the handle that has made a request no longer waits for its response.
     pub(crate) fn is_abandoned(&self, ticket: Ticket) -> bool {
-        let waiter = self.requests.get(&ticket).map(|pending| &pending.waiter);
-        matches!(waiter, Some(Waiter::Reply(reply)) if reply.is_abandoned())
+        matches!(self.waiter(ticket), Some(Waiter::Reply(reply)) if reply.is_abandoned())
     }
 
     /// Returns whether a session is being closed.
     pub(super) fn is_closing_session(&self) -> bool {
-        self.requests.values().any(|pending| matches!(pending.waiter, Waiter::Closed(_)))
-    }
-
-    /// Takes the recipient of a response, and the time that it has waited. If the request was a
-    /// session's write, the session's later commands tell the cluster that it can drop its cached
-    /// copy of this response.
-    pub(super) fn take_answered(
-        &mut self,
-        ticket: Ticket,
-        output: &Output,
-    ) -> Option<(Waiter, Duration)> {
-        let PendingRequest { waiter, write, requested_at, .. } = self.requests.remove(&ticket)?;
-        // The server counts the load of each connection separately.
-        if !matches!(waiter, Waiter::Connection(..)) {
-            self.local_load.count_response(output);
-        }
-        if let Some(write) = write {
-            match output {
-                Output::Reply { result: Ok(Some(outcome)), .. } => {
-                    self.sessions.replied(write, outcome_bytes(outcome), self.now);
-                }
-                Output::Reply { result: Err(RequestError::Unknown(Unknown::TimedOut)), .. } => {
-                    self.sessions.timed_out(write);
-                }
-                // The size matters because the cluster caches each reply until it is acknowledged.
-                // Errors and replies without an outcome are too small to count.
-                _ => self.sessions.replied(write, 0, self.now),
-            }
-        }
-        Some((waiter, self.now.saturating_sub(requested_at)))
-    }
-
-    /// Takes the recipient of a request that the endpoint has refused after accepting it, and the
-    /// sequence number if the request was a session's write.
-    pub(super) fn take_refused(
-        &mut self,
-        ticket: Ticket,
-    ) -> Option<(Waiter, Option<SessionWrite>)> {
-        let PendingRequest { waiter, write, .. } = self.requests.remove(&ticket)?;
-        Some((waiter, write))
+        self.waiters().any(|waiter| matches!(waiter, Waiter::Closed(_)))
     }
 
     /// Queues an output for the server of a connection.
     pub(super) fn route(&mut self, to: ConnectionId, routed: Routed) {
-        self.routed.push_back((to, routed));
+        self.owners.routed.push_back((to, routed));
     }
 
     /// Takes the oldest output for a client in another process.
     pub(crate) fn next_routed(&mut self) -> Option<(ConnectionId, Routed)> {
-        self.routed.pop_front()
-    }
-
-    /// Registers the owner of a watch.
-    pub(crate) fn watch(&mut self, watch: WatchId, owner: WatchOwner) {
-        let before = self.watches.insert(watch, owner);
-        debug_assert!(before.is_none(), "{watch:?} has two owners");
-    }
-
-    pub(super) fn watch_owner(&self, watch: WatchId) -> Option<&WatchOwner> {
-        self.watches.get(&watch)
-    }
-
-    /// Removes a watch from the table without cancelling it, and returns its owner.
-    pub(super) fn take_watch_owner(&mut self, watch: WatchId) -> Option<WatchOwner> {
-        self.watches.remove(&watch)
-    }
-
-    /// Cancels a watch.
-    pub(crate) fn unwatch(&mut self, watch: WatchId, endpoint: &mut dyn Endpoint) {
-        self.watches.remove(&watch);
-        endpoint.unwatch(watch);
+        self.owners.routed.pop_front()
     }
 
     /// Fails the requests and watches of handles, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
-        // The sorts make the order of the failures independent of the hash maps.
-        let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
-        collections::sort_by_key(&mut requests, |(ticket, _)| *ticket);
-        for (_, pending) in requests {
-            pending.waiter.fail(Failure::Gone(gone));
+        let (waiters, watches) = self.take_all();
+        for waiter in waiters {
+            waiter.fail(Failure::Gone(gone));
         }
-
-        let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
-        collections::sort_by_key(&mut watches, |(watch, _)| *watch);
-        for (_, owner) in watches {
+        for owner in watches {
             match owner {
                 // No request has failed, so the error of one would name the wrong cause and remedy.
                 WatchOwner::Handle(stream, _) if matches!(gone, NodeGone::Replaced) => {
@@ -335,7 +218,7 @@ impl Routes {
 
 impl Waiter {
     /// Fails the caller with a timeout, if it has one. The response is then discarded.
-    fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self) {
         let replacement = match self {
             // A write queue and a connection have their own deadlines. Runners and followers wait
             // for as long as it takes.

@@ -1,6 +1,6 @@
 //! [`AnyHost`], the calls that the application's loop makes on both a member and a worker.
 
-use std::time::Duration;
+use std::{task::Waker, time::Duration};
 
 use super::{ClientHost, Host, Inbox, Turn, Woken};
 use crate::time::Now;
@@ -39,6 +39,9 @@ pub trait AnyHost: sealed::Sealed + Send + 'static {
     /// Blocks until there is work, at most for `timeout`. See [`Host::wait`].
     fn wait(&self, timeout: Duration);
 
+    /// Sets the waker of a loop that sleeps elsewhere. See [`Host::set_waker`].
+    fn set_waker(&mut self, waker: Waker);
+
     /// Returns the queue for incoming messages. See [`Host::inbox`].
     fn inbox(&self) -> Inbox;
 }
@@ -68,6 +71,10 @@ macro_rules! impl_any_host {
 
             fn wait(&self, timeout: Duration) {
                 <$host>::wait(self, timeout);
+            }
+
+            fn set_waker(&mut self, waker: Waker) {
+                <$host>::set_waker(self, waker);
             }
 
             fn inbox(&self) -> Inbox {

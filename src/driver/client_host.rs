@@ -3,10 +3,11 @@
 //! It combines a [`LinkLoop`], which serves the handles through one member at a time, with
 //! [`ClientChannels`], which make reliable connections from the transport's messages.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, task::Waker, time::Duration};
 
 use slog::Logger;
 
+use super::loop_waker::LoopWaker;
 use crate::{
     client::{Client, Shared},
     config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
@@ -53,6 +54,7 @@ pub struct ClientHost {
     link_loop: LinkLoop,
     /// The reliable channels that carry the link's frames over the application's transport.
     channels: ClientChannels,
+    waker: LoopWaker,
 }
 
 /// The options, which are kept so that [`ClientHost::simulated`] can assemble the client again.
@@ -160,7 +162,14 @@ impl ClientHost {
             // hence the factor.
             move || random.number().unwrap_or(0).wrapping_mul(SPREADING_FACTOR),
         );
-        Self { settings, context, turn_clock: None, link_loop, channels }
+        Self {
+            settings,
+            context,
+            turn_clock: None,
+            link_loop,
+            channels,
+            waker: LoopWaker::default(),
+        }
     }
 
     /// Runs one iteration of the loop, like [`Host::turn`](super::Host::turn). It never blocks, and
@@ -169,6 +178,7 @@ impl ClientHost {
         // This lets a handle detect that it would block the very thread that must complete its
         // call.
         self.context.shared.signal.loop_thread().note_turn();
+        self.waker.begin_turn(&self.context.shared.signal);
         // `lag` is the time by which the caller's clock has fallen behind the machine's, as after a
         // suspend. It is added, so that the lost time counts against leases.
         let lag = match &mut self.turn_clock {
@@ -199,7 +209,7 @@ impl ClientHost {
             self.context.shared.signal.request_turn();
         }
         let next = if more { now } else { turn.next.min(self.channels.deadline(link)) };
-        Turn {
+        let mut turn = Turn {
             messages: messages.into_iter().map(|(to, bytes)| Message::new(to, bytes)).collect(),
             timeout: next.saturating_sub(now).min(HOST_SLEEP_MAX),
             has_more: more,
@@ -208,7 +218,16 @@ impl ClientHost {
             // The link does not track whether it has woken a handle, so any turn may have.
             woke_handles: true,
             ended: None,
-        }
+        };
+        // `false` says that the host is not blocked on a disk. A client has none.
+        self.waker.end_turn(&mut turn, &self.context.shared.signal, false);
+        turn
+    }
+
+    /// Sets the waker of a loop that sleeps elsewhere, like
+    /// [`Host::set_waker`](super::Host::set_waker).
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.waker.set(waker, &self.context.shared.signal, false);
     }
 
     /// Waits until the client has work, like [`Host::woken`](super::Host::woken).

@@ -15,7 +15,7 @@ mod handle_loop;
 mod host;
 mod inbox;
 mod link_loop;
-pub(crate) mod log;
+mod loop_waker;
 mod memory_network;
 #[cfg(feature = "metrics")]
 mod meter;
@@ -43,8 +43,6 @@ pub(crate) use disk::Writer;
 pub use host::{Host, HostBuilder, HostError, Turn, Woken};
 pub use inbox::Inbox;
 pub(crate) use link_loop::LinkLoop;
-pub(crate) use log::Log;
-pub use log::Storage;
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 // `no_meter` has the same types without any effect, so that their users need no `cfg`.
 #[cfg(feature = "metrics")]
@@ -66,3 +64,6 @@ pub use transport::{Differs, MadeFor, Transport};
 pub use transport::{Link, Traffic};
 #[cfg(feature = "tcp")]
 pub(crate) use transport::{NameProbes, Sockets};
+
+pub(crate) use crate::disk::log::Log;
+pub use crate::disk::log::Storage;

@@ -75,7 +75,7 @@ pub(crate) use self::{
     list::page_work,
     restore::{Ancestry, RestoreKind},
     scans::{PageReader, Scans},
-    session::SessionState,
+    session::{SessionState, outcome_bytes},
     snapshot::{Decoder, Encoder},
     unused::UnusedContainer,
 };
@@ -89,7 +89,6 @@ pub use self::{
 pub(crate) use self::{
     restore::{RESTORE_JUMP, may_have_been_restored},
     scans::SNAPSHOTS_MAX,
-    session::outcome_bytes,
 };
 
 use crate::{

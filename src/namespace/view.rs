@@ -16,7 +16,9 @@ use crate::{
         tree::Tree,
         znode::Znode,
     },
-    op::{Acl, Identities, LeaseStat, List, OpError, Owned, Page, Quota, Rights, Stat, Usage},
+    op::{
+        Acl, Child, Identities, LeaseStat, List, OpError, Owned, Page, Quota, Rights, Stat, Usage,
+    },
     path::Path,
 };
 
@@ -246,6 +248,42 @@ impl View {
     pub fn list(&self, list: &List) -> Result<Page, OpError> {
         let parent = self.readable(&list.path)?;
         Ok(self.tree.list(parent, list, &|path, znode| self.may_read(path, znode)))
+    }
+
+    /// Returns the path, data and stat of the znode at `root` and of its descendants, each after
+    /// its parent. It skips those that the caller may not read, and is empty if `root` is missing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OpError::NoAuth`] if the caller lacks [`Rights::READ`] on `root`.
+    pub fn subtree(
+        &self,
+        root: &Path,
+    ) -> Result<impl Iterator<Item = (Path, Bytes, Stat)> + use<'_>, OpError> {
+        let root = root.clone();
+        let list = List::of(root.clone()).recursive().with_data().with_stat();
+        let descendants = self.all_listed(list)?;
+        let first = self.read(&root).ok().map(|(data, stat)| (root.clone(), data, stat));
+        let readable =
+            move |child: Child| Some((child.path(&root).ok()?, child.data?, child.stat?));
+        Ok(first.into_iter().chain(descendants.filter_map(readable)))
+    }
+
+    /// Returns the children on all pages of a list, which it reads as needed. A missing znode has
+    /// none.
+    pub(crate) fn all_listed(&self, list: List) -> Result<impl Iterator<Item = Child>, OpError> {
+        let mut next = match self.readable(&list.path) {
+            Ok(_) => Some(list),
+            Err(OpError::NoNode { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        let pages = std::iter::from_fn(move || {
+            let list = next.take()?;
+            let page = self.list(&list).ok()?;
+            next = page.resume.map(|resume| list.after(resume));
+            Some(page.children)
+        });
+        Ok(pages.flatten())
     }
 
     /// Like [`list`](Self::list), but passes the children to `add` instead of returning them.

@@ -43,9 +43,9 @@
 // one concern.
 
 pub(crate) mod admission;
+mod calls;
 pub(crate) mod cluster;
 mod invariants;
-pub mod recipes;
 mod replication;
 pub(crate) mod reporting;
 mod requests;
@@ -73,6 +73,7 @@ pub use admission::LocalRecordError;
 pub(crate) use admission::PresenceSource;
 #[cfg(feature = "driver")]
 pub(crate) use admission::bootstrap_check;
+pub use calls::{CallId, Event, Fence};
 #[cfg(feature = "driver")]
 pub(crate) use cluster::numbered::is_replacement;
 #[cfg(feature = "zookeeper")]
@@ -248,6 +249,9 @@ pub struct Node {
     watches: Watches,
     /// The ephemeral znodes whose holders must learn of a deletion before their next renewal.
     claims: Claims,
+    /// The calls of the application, from its first one on. This is taken out while they use the
+    /// node.
+    calls: Option<Box<calls::Calls>>,
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
     /// The causes for which recent leaders were lost.
@@ -267,48 +271,40 @@ pub struct Node {
 }
 
 impl Node {
-    /// Advances the node's clock. Call this at least once per tick interval, on a drained node.
-    ///
-    /// A call before the next tick is due does not count as a tick, and shortens no timeout, so a
-    /// loop may call this on every pass. [`Now::mono`] must advance from one call to the next, also
-    /// in a test, so do not round it; see [`Mistake::FrozenClock`].
-    ///
-    /// A driver that was delayed calls this once, and does not replay the missed ticks. Raft's
-    /// timers make up for them, unless the gap is so long that the process was probably paused.
-    /// Leases age by at most one tick interval per call, because a renewal may have arrived at the
-    /// very end of the gap. A slow loop therefore makes them expire late. A
-    /// [`Host`](crate::driver::Host) knows when its input has arrived, and counts up to two
-    /// election timeouts of the gap.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
-    pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
-        // These steps precede the check, because the caller's time is the only measure of a write
-        // that blocks the node.
-        self.disk.update_blocked(now.mono, self.clock.tick);
-        let missed_ticks = self.clock.missed_ticks(now, self.config.tick_interval);
-        // A long pause or a slow write may explain the next election in the status.
-        self.note_delays(missed_ticks);
-        self.disk.check(self.clock.tick)?;
-        // Timeouts are measured in ticks, so an early tick would shorten all of them. A host
-        // schedules its ticks itself.
-        let is_early = !self.is_hosted && self.tick_schedule.is_early(now.mono);
-        // Input has arrived since the last drain, or a write has not been passed to the caller.
-        if self.drain.is_due || self.disk.held.is_some() {
-            // An early call would not have counted anyway, so refusing it loses no time.
-            if !is_early {
-                self.note_refused_tick(now.mono);
-            }
+    /// Ticks the node of a host, which schedules the ticks itself. Fails if the node is blocked or
+    /// not drained.
+    #[cfg(feature = "driver")]
+    pub(crate) fn tick_drained(&mut self, now: Now) -> Result<(), Misuse> {
+        self.begin_tick(now)?;
+        if self.needs_drain() {
             return Err(Misuse::NotDrained);
         }
+        self.run_tick(now);
+        Ok(())
+    }
+
+    /// Does the part of a tick that even a blocked node needs, and then fails if it is blocked.
+    fn begin_tick(&mut self, now: Now) -> Result<(), Misuse> {
+        self.with_calls(|calls, node| calls.advance_time(now.mono, node));
+        // The caller's time is the only measure of a write that blocks the node.
+        self.disk.update_blocked(now.mono, self.clock.tick);
+        // A long pause or a slow write may explain the next election in the status.
+        self.note_delays(self.clock.missed_ticks(now, self.config.tick_interval));
+        self.disk.check(self.clock.tick)
+    }
+
+    /// Returns whether input has arrived since the last drain, or a write has not been passed to the
+    /// caller.
+    fn needs_drain(&self) -> bool {
+        self.drain.is_due || self.disk.held.is_some()
+    }
+
+    /// Advances all timers of a drained node by one tick.
+    fn run_tick(&mut self, now: Now) {
         if self.ended.is_some() {
-            return Ok(());
+            return;
         }
-        if is_early {
-            self.handle_early_tick(now.mono);
-            return Ok(());
-        }
+        let missed_ticks = self.clock.missed_ticks(now, self.config.tick_interval);
         self.tick_schedule.count(now.mono, self.config.tick_interval);
 
         let previous = self.clock.now.mono;
@@ -352,7 +348,9 @@ impl Node {
         // The pieces of an incomplete frame show that their sender is alive.
         self.tick_pieces();
         self.tick_order();
-        Ok(())
+        if self.ended.is_none() && !self.is_blocked() {
+            self.with_calls(calls::Calls::tick);
+        }
     }
 
     /// Advances the leader's timers and those of Raft.
@@ -651,8 +649,8 @@ impl Node {
         Ok(())
     }
 
-    #[cfg(feature = "driver")]
-    pub(crate) fn id(&self) -> NodeId {
+    /// Returns the id of this member.
+    pub fn id(&self) -> NodeId {
         self.config.id
     }
 
@@ -692,7 +690,8 @@ impl Node {
         self.config.tick_interval * 3 * u32::try_from(ticks).expect("it is at most a u32")
     }
 
-    /// Starts an election without waiting for the election timeout, if this node is eligible.
+    /// Starts an election of the Raft leader without waiting for the election timeout, if this node
+    /// is eligible. For a leader of the application, use [`join_election`](Self::join_election).
     pub fn campaign(&mut self) {
         if self.check_no_write().is_ok()
             && !self.is_stopped_or_quarantined()
@@ -772,7 +771,7 @@ impl Node {
     ///
     /// **This is not a lease.** A node that is paused or cut off still returns `true` after the
     /// others have elected another leader. For work that only one process may do, use an
-    /// [`Election`](recipes::Election) or a [`Lock`](recipes::Lock).
+    /// [election](Self::join_election) or a [lock](Self::lock).
     pub fn is_leader(&self) -> bool {
         self.leadership.is_some() && self.ended.is_none()
     }

@@ -204,7 +204,6 @@ impl List {
     /// Allows the member to omit the names that a *contender*, the znode `name` in the queue of a
     /// lock or an election, does not need to find its position. The name is sent with a read, but
     /// not in a transaction.
-    #[cfg(feature = "driver")]
     pub(crate) fn for_contender(mut self, name: &str) -> Self {
         self.range.0.get_or_insert_default().contender = Some(name.into());
         self

@@ -283,7 +283,6 @@ impl Txn {
     /// Makes the transaction fail unless `fence`, the guard on a lock's fencing token, is
     /// satisfied, whichever branch is taken. The returned flag is `true` if this adds a result at
     /// the start of the outcome, which the caller must remove.
-    #[cfg(feature = "driver")]
     pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
         match &mut self.body {
             TxnBody::Many { then, otherwise: Some(otherwise) } => {

@@ -2,18 +2,13 @@
 //!
 //! A contender creates an ephemeral sequential znode, lists the queue, and watches its predecessor.
 //! When the predecessor is deleted, the contender lists the queue again, until no znode is ahead of
-//! its own. [`Lock`](super::Lock), [`Election`](super::Election) and the dispatcher all use this
-//! state machine.
+//! its own.
 //!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
 //! lower number only disappear, so a stale listing shows too many of them and never too few. The
 //! exception is a downgrade of Curator's read-write lock (see `handle_queue_page`).
-//!
-//! An *attempt* lasts from a call of `contend` until the contender's znode is deleted. Each attempt
-//! has a new random id in the name of its znode. A session *moves* when it gets another attachment:
-//! its znodes stay, but the responses in flight are lost.
 
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
@@ -24,8 +19,8 @@ use crate::{
     },
     path::{Path, PathPrefix},
     recipes::{
-        Action, Failure, Input, State, creation,
-        layout::{Layout, sequence},
+        Action, Failure, Input, creation,
+        layout::{ContenderRole, Layout, sequence},
         listing::{Listing, QueuePosition},
     },
 };
@@ -37,25 +32,18 @@ pub(crate) struct Contender {
     path: Path,
     layout: Layout,
     /// The path of the contender's znode without its sequence number. Its name contains a random
-    /// id. It is `None` unless an attempt has started.
+    /// id. It is `None` if the contender creates no znode.
     prefix: Option<PathPrefix>,
     data: Bytes,
     phase: Phase,
     /// The contender's znode, as long as it may exist.
     own: Option<OwnZnode>,
-    /// Whether the current attempt should go on. If not, the contender's znode is deleted.
+    /// Whether the contender should stay in the queue. If not, its znode is deleted.
     is_wanted: bool,
-    /// The name prefix and data of the next attempt, which starts once the old znode is deleted.
-    next_attempt: Option<(String, Bytes)>,
     /// Whether an action that expects a response is in flight.
     awaits_response: bool,
-    /// Whether a write has timed out, and no later one has had a result yet.
-    timed_out: bool,
     /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
-    /// Whether the session moved while the outcome of creating the znode was unknown. The contender
-    /// must then search for that znode and delete it, or it would block the queue.
-    may_have_orphan: bool,
     /// Whether a container may have been created that has not had a child yet. The cluster deletes
     /// an empty container only after it has had a child, so the znode is created, and then deleted,
     /// even if the contender has left meanwhile.
@@ -66,10 +54,6 @@ pub(crate) struct Contender {
     deletes_unguarded: bool,
     /// The error to report once the contender's znode is deleted.
     failure: Option<OpError>,
-    /// The time before which the session cannot expire.
-    lease_until: Duration,
-    /// The newest zxid in the response to a write. A search must not read an older tree.
-    newest_zxid: Zxid,
     /// The current watches: on the contender's own znode, and on its predecessor.
     watched: Vec<Filter>,
     /// The actions that are returned before the request of the current phase.
@@ -115,14 +99,14 @@ pub(crate) enum Phase {
     Held,
     /// Deletes the contender's znode.
     Deleting,
-    /// The znode or the session is gone, although the attempt was to go on.
+    /// The znode or the session is gone, although the contender was to stay.
     Lost,
     /// The cluster has rejected an operation.
     Failed(OpError),
 }
 
 impl Contender {
-    pub(crate) fn new(layout: Layout, path: Path) -> Self {
+    fn new(layout: Layout, path: Path) -> Self {
         Self {
             path,
             layout,
@@ -131,23 +115,17 @@ impl Contender {
             phase: Phase::Idle,
             own: None,
             is_wanted: false,
-            next_attempt: None,
             awaits_response: false,
-            timed_out: false,
             recheck_own: false,
-            may_have_orphan: false,
             owes_child: false,
             deletes_unguarded: false,
             failure: None,
-            lease_until: Duration::ZERO,
-            newest_zxid: Zxid::ZERO,
             watched: Vec::new(),
             actions: VecDeque::new(),
         }
     }
 
     /// Creates the holder of an ephemeral znode that a transaction of its session has created.
-    #[cfg(feature = "driver")]
     pub(crate) fn holding(own: OwnZnode) -> Self {
         // The layout does not matter, because this contender creates nothing.
         let mut contender =
@@ -156,19 +134,24 @@ impl Contender {
         Self { phase: Phase::Held, own: Some(own), is_wanted: true, ..contender }
     }
 
-    /// Joins the queue, after deleting any znode left from an earlier attempt.
-    pub(crate) fn contend(&mut self, prefix: String, data: Bytes) {
-        if self.is_wanted && !self.is_over() {
-            return;
-        }
-        self.failure = None;
-        self.next_attempt = Some((prefix, data));
-        self.advance();
+    /// Creates a contender that joins the queue at `path`. The random `id` lets it recognize its
+    /// znode if the response to the creation is lost.
+    pub(crate) fn joining(
+        layout: Layout,
+        role: ContenderRole,
+        path: Path,
+        id: [u8; 16],
+        data: Bytes,
+    ) -> Self {
+        let text = creation::prefixed(&path, &layout.prefix(role, id));
+        let prefix = Path::sequential_prefix(&text).ok();
+        let is_wanted = prefix.is_some();
+        let phase = if is_wanted { Phase::Creating } else { Phase::Failed(too_long(&text)) };
+        Self { prefix, is_wanted, phase, data, ..Self::new(layout, path) }
     }
 
     /// Leaves the queue. Can be called in any phase.
     pub(crate) fn leave(&mut self) {
-        self.next_attempt = None;
         self.failure = None;
         self.is_wanted = false;
         if self.is_over() {
@@ -189,13 +172,6 @@ impl Contender {
             Input::Read { zxid, result } if self.take_response() => self.handle_read(zxid, result),
             Input::Event(event) => self.handle_event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
-            Input::SessionOver { moved } => self.session_over(moved),
-            // A holder still has the session in which it acquired the lock, so an earlier deadline
-            // still stands. In any other phase, this may be a new session with a shorter TTL.
-            Input::Renewed(until) if self.phase == Phase::Held => {
-                self.lease_until = self.lease_until.max(until);
-            }
-            Input::Renewed(until) => self.lease_until = until,
             Input::Replied { .. } | Input::Listed { .. } | Input::Read { .. } => {}
         }
     }
@@ -208,9 +184,8 @@ impl Contender {
         }
     }
 
-    /// Answers the pending [`Action::List`] with the position that the listing would show. The
-    /// dispatcher takes it from a copy of the queue that its contenders share.
-    #[cfg(feature = "driver")]
+    /// Answers the pending [`Action::List`] with the position that the listing would show. It
+    /// comes from a copy of the queue that several contenders share.
     pub(crate) fn handle_position(&mut self, position: QueuePosition) {
         if self.take_response() {
             if self.seeking().is_some() {
@@ -222,7 +197,6 @@ impl Contender {
 
     /// Counts the contenders ahead that the member has omitted from the next page of the listing. A
     /// member does that so that it need not send a long queue to a remote client.
-    #[cfg(feature = "driver")]
     pub(crate) fn handle_omitted(&mut self, count: u64) {
         if let Phase::Listing(listing) = &mut self.phase {
             listing.add_omitted(count);
@@ -230,7 +204,6 @@ impl Contender {
     }
 
     /// Returns the contender's znode while its position is being determined.
-    #[cfg(feature = "driver")]
     pub(crate) fn seeking(&self) -> Option<&OwnZnode> {
         match self.phase {
             Phase::Listing(_) => self.own.as_ref(),
@@ -239,7 +212,6 @@ impl Contender {
     }
 
     /// Returns the watch on the predecessor, while the contender waits for it.
-    #[cfg(feature = "driver")]
     pub(crate) fn predecessor(&self) -> Option<&Filter> {
         let Phase::Waiting { .. } = self.phase else { return None };
         let own = self.own.as_ref()?;
@@ -247,14 +219,12 @@ impl Contender {
     }
 
     /// Returns whether `filter` watches the contender's own znode.
-    #[cfg(feature = "driver")]
     pub(crate) fn is_own(&self, filter: &Filter) -> bool {
         self.own.as_ref().is_some_and(|own| own.path == *filter.path())
     }
 
     /// Returns whether the contender creates its znode, or searches for one that it may have
     /// created.
-    #[cfg(feature = "driver")]
     pub(crate) fn is_joining(&self) -> bool {
         matches!(
             self.phase,
@@ -263,30 +233,12 @@ impl Contender {
     }
 
     /// Returns whether the contender's znode may exist.
-    #[cfg(feature = "driver")]
     pub(crate) fn has_znode(&self) -> bool {
         self.own.is_some()
     }
 
-    #[cfg(feature = "driver")]
     pub(crate) fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Returns the public state. A holder is suspended once `now` has reached its lease's end.
-    pub(super) fn state(&self, now: Duration) -> State {
-        match (&self.phase, self.held()) {
-            (_, Some(own)) if now < self.lease_until => {
-                State::Held { token: own.token, until: self.lease_until }
-            }
-            (_, Some(own)) => State::Suspended { token: own.token },
-            (Phase::Idle | Phase::Deleting, _) if !self.contends() && self.failure.is_none() => {
-                State::Idle
-            }
-            (Phase::Lost | Phase::Held, _) => State::Lost,
-            (Phase::Failed(error), _) => State::Failed(error.clone()),
-            _ => State::Waiting { ahead: self.ahead() },
-        }
     }
 
     /// Returns the next action to perform, if any.
@@ -302,15 +254,13 @@ impl Contender {
         Some(action)
     }
 
-    #[cfg(feature = "driver")]
     pub(crate) fn phase(&self) -> &Phase {
         &self.phase
     }
 
-    /// Returns whether the contender is in the queue, or will join it once its old znode is
-    /// deleted.
+    /// Returns whether the contender is in the queue, or is joining it.
     pub(crate) fn contends(&self) -> bool {
-        self.is_wanted || self.next_attempt.is_some()
+        self.is_wanted
     }
 
     /// Returns the contender's znode if it is the holder.
@@ -330,7 +280,7 @@ impl Contender {
         }
     }
 
-    /// Returns whether no attempt is in progress.
+    /// Returns whether the contender has no further step to take.
     fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Idle | Phase::Lost | Phase::Failed(_))
     }
@@ -380,7 +330,7 @@ impl Contender {
         Action::List { path: self.path.clone(), after, at_least }
     }
 
-    /// Takes the next step towards leaving the queue, or towards starting the next attempt.
+    /// Takes the next step towards leaving the queue, if the contender is not to stay.
     ///
     /// Does nothing while a response is outstanding, so it is called again after each response.
     fn advance(&mut self) {
@@ -389,20 +339,15 @@ impl Contender {
         if !matches!(self.phase, Phase::Parents(_) | Phase::Creating) {
             self.owes_child = false;
         }
-        if self.awaits_response || self.owes_child || self.continues_attempt() {
+        if self.awaits_response || self.owes_child || self.is_wanted {
             return;
         }
 
         self.unwatch_all();
         if self.own.is_some() {
             self.phase = Phase::Deleting;
-        } else if self.may_have_orphan {
-            self.may_have_orphan = false;
-            self.start_search(self.newest_zxid);
         } else if matches!(self.phase, Phase::Finding { .. } | Phase::Adopting(..)) {
             // The znode may exist, so the search must finish first.
-        } else if let Some((prefix, data)) = self.next_attempt.take() {
-            self.start_attempt(prefix, data);
         } else if let Some(error) = self.failure.take() {
             self.phase = Phase::Failed(error);
         } else if !matches!(self.phase, Phase::Lost | Phase::Failed(_)) {
@@ -410,24 +355,8 @@ impl Contender {
         }
     }
 
-    /// Returns whether the current attempt is neither cancelled nor replaced by another.
-    fn continues_attempt(&self) -> bool {
-        self.is_wanted && self.next_attempt.is_none()
-    }
-
-    fn start_attempt(&mut self, prefix: String, data: Bytes) {
-        let text = creation::prefixed(&self.path, &prefix);
-        self.prefix = Path::sequential_prefix(&text).ok();
-        self.is_wanted = self.prefix.is_some();
-        self.phase = if self.is_wanted { Phase::Creating } else { Phase::Failed(too_long(&text)) };
-        self.data = data;
-    }
-
     fn handle_reply(&mut self, zxid: Zxid, result: Result<Outcome, Failure>) {
-        self.newest_zxid = self.newest_zxid.max(zxid);
-        let Some(result) = self.resolve_timeout(creation::last_result(result)) else { return };
-
-        match (&self.phase, result) {
+        match (&self.phase, creation::last_result(result)) {
             // The write had no effect. The phase stays the same, so its request is sent again.
             (_, Err(Failure::NotDone)) => {}
             (_, Err(Failure::Op(OpError::SessionEnded { .. }))) => {
@@ -463,8 +392,7 @@ impl Contender {
                 self.deletes_unguarded = true;
             }
             (Phase::Deleting, Err(Failure::Op(error @ OpError::NoAuth { .. }))) => {
-                // The znode stays. The next call to `contend` or `leave` tries again.
-                self.next_attempt = None;
+                // The znode stays. The next call to `leave` tries again.
                 self.is_wanted = false;
                 self.phase = Phase::Failed(self.failure.take().unwrap_or(error));
                 return;
@@ -481,43 +409,12 @@ impl Contender {
         self.advance();
     }
 
-    /// Returns the result of the phase's write, or `None` while that write may still be applied.
-    ///
-    /// After a timeout, this submits a transaction without effect. A session's writes are applied
-    /// in order, so its response shows that the earlier write is no longer in flight. The outcome
-    /// of the earlier write is then [`Failure::Unknown`].
-    fn resolve_timeout(
-        &mut self,
-        result: Result<Outcome, Failure>,
-    ) -> Option<Result<Outcome, Failure>> {
-        match (std::mem::take(&mut self.timed_out), result) {
-            // The flag is whether this is the response to the transaction without effect. If that
-            // transaction was refused, it proves nothing, and is submitted again.
-            (_, Err(Failure::TimedOut)) | (true, Err(Failure::NotDone)) => {
-                self.timed_out = true;
-                self.awaits_response = true;
-                self.actions.push_back(Action::Submit(Txn::new(Op::Exists { path: Path::root() })));
-                None
-            }
-            (true, Err(Failure::Op(OpError::Moved { .. }))) => {
-                // The write counts as unanswered, so that a znode that it created is searched for.
-                self.awaits_response = true;
-                self.session_over(true);
-                None
-            }
-            (false, result) | (true, result @ Err(Failure::Op(OpError::SessionEnded { .. }))) => {
-                Some(result)
-            }
-            (true, _) => Some(Err(Failure::Unknown)),
-        }
-    }
-
     /// Records the contender's znode, and starts to list the queue.
     fn take_znode(&mut self, path: Path, stat: &Stat) {
         let own = OwnZnode { path, token: stat.czxid };
         self.start_listing(own.token, None);
         let filter = Filter::Node(own.path.clone());
-        if self.continues_attempt() {
+        if self.is_wanted {
             self.watch(filter, own.token);
         }
         self.own = Some(own);
@@ -708,32 +605,17 @@ impl Contender {
 
     /// Gives up the position, because the session has ended or `moved` to another attachment.
     fn session_over(&mut self, moved: bool) {
-        self.lease_until = Duration::ZERO;
         let own = self.own.take();
         let was_wanted = self.is_wanted;
-        let is_create_unresolved = match self.phase {
-            Phase::Creating => self.awaits_response,
-            Phase::Finding { .. } | Phase::Adopting(..) => true,
-            _ => false,
-        };
-        self.may_have_orphan = moved && (is_create_unresolved || self.may_have_orphan);
-
-        // No response of the old session or attachment will arrive.
-        self.awaits_response = false;
-        self.timed_out = false;
         self.owes_child = false;
-        self.actions.retain(|action| !action.has_answer());
         self.lose_position();
-
+        // A moved session keeps its znodes.
         if moved {
-            // A moved session keeps its znodes, so ours must be deleted before the next attempt.
             self.own = own;
         }
-        // A contender that was in the queue, or about to join it, reports the loss, and its owner
-        // decides whether to contend again. One that had left goes on to delete its znode.
-        if was_wanted || self.next_attempt.take().is_some() {
-            self.phase = Phase::Lost;
-        } else {
+        // A contender that was in the queue reports the loss. One that had left goes on to delete
+        // its znode.
+        if !was_wanted {
             self.advance();
         }
     }

@@ -11,14 +11,8 @@
 /// `__lock__`, `__rlock__`, `__READ__` or `__WRIT__` and 10 to 20 digits. A negative number, which
 /// ZooKeeper produces after an overflow, sorts first.
 ///
-/// ```
-/// use quorate::node::recipes::{Layout, Lock};
-/// // Contends with Curator's `InterProcessMutex("/locks/a")`:
-/// let curator = Lock::new(Layout::Curator, "/locks/a".parse()?);
-/// // Contends with kazoo's `client.Lock("/locks/a")`:
-/// let kazoo = Lock::new(Layout::Kazoo, "/locks/a".parse()?);
-/// # Ok::<(), quorate::tree::PathError>(())
-/// ```
+/// With `Curator`, a lock at `/locks/a` contends with Curator's `InterProcessMutex("/locks/a")`.
+/// With `Kazoo`, it contends with kazoo's `client.Lock("/locks/a")`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 #[non_exhaustive]
 pub enum Layout {
@@ -98,6 +92,12 @@ pub(crate) fn sequence(name: &str) -> Option<i128> {
     // ZooKeeper's own counter wraps to negative numbers.
     let head = head.strip_suffix('-')?;
     if MARKS.iter().any(|mark| head.ends_with(mark)) { Some(-number) } else { None }
+}
+
+/// Returns the contender with the lowest sequence number among the named `children` of a queue.
+pub(crate) fn first_in_queue<'a, T>(children: impl Iterator<Item = (&'a str, T)>) -> Option<T> {
+    let contenders = children.filter_map(|(name, child)| Some((sequence(name)?, child)));
+    contenders.min_by_key(|(number, _)| *number).map(|(_, child)| child)
 }
 
 /// Formats random bytes as a version 4 UUID.

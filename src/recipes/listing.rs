@@ -72,7 +72,6 @@ impl Listing {
     }
 
     /// Counts contenders that are ahead, and that [`trim_page`] has removed from a page.
-    #[cfg(feature = "driver")]
     pub(super) fn add_omitted(&mut self, count: u64) {
         // The count comes from another process, and no page has more children than this.
         self.ahead += count.min(crate::op::List::LIMIT_MAX.into()) as usize;
@@ -152,7 +151,6 @@ fn summarize(page: &Page, own: &str) -> Listing {
 }
 
 #[cfg(test)]
-#[cfg(feature = "driver")]
 mod tests {
     use super::*;
     use crate::op::{Child, Stat};

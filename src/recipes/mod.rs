@@ -1,9 +1,7 @@
 //! Leader election and a fair lock, as state machines over znodes.
 //!
-//! The recipes are sans-IO: they consume the node's responses and produce the next [`Action`], and
-//! have no access to a handle, a clock or a node. The driver runs them for
-//! [`client`](crate::client). An application with its own event loop runs them itself (see
-//! `examples/embed.rs`).
+//! The recipes are sans-IO: they consume responses and produce the next [`Action`], and have no
+//! access to a handle, a clock or a node. `session::contenders` runs them.
 //!
 //! **After each [`Input`], take actions until there are none left.** At most one action that
 //! expects a response is in flight at a time.
@@ -18,18 +16,14 @@
 
 pub(crate) mod contender;
 mod creation;
-mod election;
-#[cfg(feature = "driver")]
 pub(crate) mod follower;
 pub(crate) mod layout;
 pub(crate) mod listing;
-mod lock;
-mod observer;
-#[cfg(feature = "driver")]
 pub(crate) mod queue;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "driver")]
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,15 +34,11 @@ use crate::{
     path::Path,
 };
 
-pub use election::Election;
 pub use layout::Layout;
-pub use lock::Lock;
-pub use observer::{Leadership, Observer};
 
 /// An operation that the caller must perform for a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Action {
+pub(crate) enum Action {
     /// Submit this transaction in the contender's session. Respond with [`Input::Replied`].
     Submit(Txn),
     /// List a page of children. Respond with [`Input::Listed`].
@@ -82,15 +72,14 @@ pub enum Action {
 impl Action {
     /// Returns whether the action expects a response. The recipe produces no other such action
     /// until it has received that response.
-    pub fn has_answer(&self) -> bool {
+    pub(crate) fn has_answer(&self) -> bool {
         !matches!(self, Self::Watch { .. } | Self::Unwatch(_))
     }
 }
 
 /// A response or event that the caller passes to a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Input {
+pub(crate) enum Input {
     /// The response to [`Action::Submit`].
     Replied {
         /// The reply's zxid.
@@ -116,39 +105,22 @@ pub enum Input {
     Event(Event),
     /// A watch has ended, and events may have been missed.
     WatchEnded(Filter),
-    /// The session cannot expire before this time on the caller's monotonic clock.
-    ///
-    /// Pass this whenever a session is opened, attached or renewed. The deadline is cleared by
-    /// [`SessionOver`](Self::SessionOver), so a reused recipe is [suspended](State::Suspended)
-    /// until it receives the deadline of the next session.
-    Renewed(Duration),
-    /// The session was closed, has expired, or has moved to another attachment. A response that is
-    /// still in flight must not be passed to the recipe after this.
-    SessionOver {
-        /// Whether the session has moved, in which case it and its ephemeral znodes still exist.
-        moved: bool,
-    },
 }
 
-/// The reason why a recipe's [`Action`] failed. Convert the errors of a node with `From`.
+/// The reason why a recipe's [`Action`] failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The replicated state machine rejected the operation.
     Op(OpError),
-    /// The operation may have been applied. Report this only once it is no longer in flight: it has
-    /// either been applied or never will be. Attaching the session again with a higher epoch
-    /// ensures that, because it fences requests in flight.
+    /// The operation may have been applied. The recipe finds out with a read in its session, which
+    /// waits for the operation.
     Unknown,
     /// The operation had no effect. The recipe retries it.
     NotDone,
-    /// A session write has timed out, and may still be applied. The recipe submits another
-    /// transaction in the session, and continues once that transaction has a result. A session's
-    /// writes are applied in order, so the earlier write can no longer take effect after that.
-    TimedOut,
 }
 
 /// The state of a contender at a given time on the caller's clock.
+#[cfg(feature = "driver")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum State {

@@ -4,30 +4,34 @@
 //! recipe's inputs.
 
 mod model;
-mod observer;
-
-use std::time::Duration;
 
 use bytes::Bytes;
 use testkit::{length, random::XorShift};
 
 use self::model::{Client, Faults, Model, random_id};
-use super::{Action, Election, Input, Layout, Leadership, Lock, Observer, State};
+use super::{
+    Action, Input, Layout,
+    contender::{Contender, Phase},
+    layout::ContenderRole,
+};
 use crate::{
     id::Zxid,
-    op::{Check, Op, OpError, Outcome, Stat},
+    op::{Op, OpError, Outcome, Stat},
     path::Path,
 };
 
-/// The end of a lease that never runs out. `Input::Renewed` confirms a lease until a given time.
-const FOREVER: Duration = Duration::from_secs(1 << 40);
+fn join(layout: Layout, path: &str, id: [u8; 16]) -> Contender {
+    Contender::joining(layout, ContenderRole::Lock, path.parse().unwrap(), id, Bytes::new())
+}
 
 /// Returns the lock's token if it is held.
-fn holder(lock: &Lock) -> Option<Zxid> {
-    match lock.state(Duration::ZERO) {
-        State::Held { token, .. } => Some(token),
-        _ => None,
-    }
+fn holder(lock: &Contender) -> Option<Zxid> {
+    lock.held().map(|own| own.token)
+}
+
+/// Returns whether a contender has left the queue, and has nothing more to do.
+fn has_left(client: &Client, lock: &Contender) -> bool {
+    matches!(lock.phase(), Phase::Idle | Phase::Lost) && !lock.has_znode() && client.out.is_none()
 }
 
 /// Returns the token of the first contender in the tree.
@@ -47,7 +51,7 @@ fn first(model: &Model) -> Option<Zxid> {
 /// step, and `tokens` has those of all holders so far.
 fn check_holders(
     model: &Model,
-    clients: &[(Client, Lock)],
+    clients: &[(Client, Contender)],
     at: usize,
     tokens: &mut Vec<Zxid>,
     seed: u64,
@@ -74,15 +78,16 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
     // The product spreads small seeds over all bits, and the generator's state must not be 0.
     let mut rng = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut model = Model::new();
-    let path: Path = "/a/locks/x".parse().expect("valid");
-    let mut clients: Vec<(Client, Lock)> = (1..=5)
-        .map(|session| {
-            let layout = [Layout::Curator, Layout::Kazoo][session as usize % 2];
-            let mut lock = Lock::new(layout, path.clone());
-            lock.handle(Input::Renewed(FOREVER));
-            (Client::new(session), lock)
+    let layout =
+        |client: &Client| [Layout::Curator, Layout::Kazoo][client.session.as_u64() as usize % 2];
+    let mut clients: Vec<(Client, Contender)> = (1..=5)
+        .map(Client::new)
+        .map(|client| {
+            let lock = join(layout(&client), "/a/locks/x", random_id(&mut rng));
+            (client, lock)
         })
         .collect();
+    let mut last_session = 5;
     let mut tokens = Vec::new();
     for step in 0..4_000 {
         // In the last quarter, nothing fails and no contender joins, so that the queue drains.
@@ -95,47 +100,36 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
         match rng.below(if calm { 4 } else { 14 }) {
             0 | 10 | 11 => client.answer(&mut model, &mut rng, faults),
             1 | 12 => client.watch(&model, &mut rng, faults),
-            3 => lock.release(),
-            4 => lock.acquire(random_id(&mut rng), "me".into()),
+            3 => lock.leave(),
+            4 if has_left(client, lock) || client.over.is_some() => {
+                if client.over.is_some() {
+                    last_session += 1;
+                    *client = Client::new(last_session);
+                }
+                // The client's member has applied its earlier writes.
+                client.events_seen = model.events.len();
+                client.inputs.clear();
+                *lock = join(layout(client), "/a/locks/x", random_id(&mut rng));
+            }
             6 if faults == Faults::On && client.over.is_none() && rng.below(10) == 0 => {
                 // The session expires. Its znodes are deleted first, and the client learns of it
                 // later.
                 model.expire(client.session);
-                client.out = None;
-                client.inputs.clear();
-                let session = client.session;
-                client.over = Some(OpError::SessionEnded { session });
-                client.inputs.push_back(Input::SessionOver { moved: false });
-            }
-            7 if faults == Faults::On && client.over.is_none() && rng.below(10) == 0 => {
-                // The session moves elsewhere, and keeps its znodes.
-                client.out = None;
-                client.inputs.clear();
-                let (session, epoch) = (client.session, 2);
-                client.over = Some(OpError::Moved { session, epoch });
-                client.inputs.push_back(Input::SessionOver { moved: true });
+                client.over = Some(OpError::SessionEnded { session: client.session });
             }
             8 if faults == Faults::On && rng.below(10) == 0 => {
                 // Another client deletes the holder's znode.
-                if let Some(fence) = lock.fence() {
-                    let delete = Op::Delete { path: fence.path, version: None };
+                if let Some(own) = lock.held() {
+                    let delete = Op::Delete { path: own.path.clone(), version: None };
                     let _ = model.apply(client.session, &delete.into());
                 }
             }
             _ => {
                 if let Some(input) = client.inputs.pop_front() {
-                    if matches!(input, Input::SessionOver { .. }) {
-                        // The client attaches a session again. Its member has then applied all
-                        // earlier writes, so later responses include them.
-                        (client.out, client.over) = (None, None);
-                        client.events_seen = model.events.len();
-                        client.inputs.clear();
-                    }
                     lock.handle(input);
                 }
             }
         }
-        lock.handle(Input::Renewed(FOREVER));
         while let Some(action) = lock.action() {
             client.take(action);
         }
@@ -146,9 +140,8 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
 }
 
 /// Runs without faults until every contender has acquired and released the lock.
-fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift, seed: u64) {
-    // Each round lets the queue come to rest, and then releases the holder and the lost contenders.
-    // Both bounds are generous.
+fn settle(model: &mut Model, clients: &mut [(Client, Contender)], rng: &mut XorShift, seed: u64) {
+    // Each round lets the queue come to rest, and then releases the holder. Both bounds are generous.
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {
@@ -157,33 +150,23 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
                 while let Some(input) = client.inputs.pop_front() {
                     lock.handle(input);
                 }
-                lock.handle(Input::Renewed(FOREVER));
                 while let Some(action) = lock.action() {
                     client.take(action);
                 }
             }
         }
-        let waiting = |(_, lock): &(Client, Lock)| {
-            matches!(lock.state(Duration::ZERO), State::Waiting { .. })
-        };
         let holders = clients.iter().filter(|it| holder(&it.1).is_some()).count();
-        // A session that moved has left its znode behind. Its client deletes it when it gives up.
-        let lost = |(_, lock): &(Client, Lock)| lock.state(Duration::ZERO) == State::Lost;
-        // Without such a client, a waiter implies that there is a holder.
-        let anybody = clients.iter().any(waiting) && !clients.iter().any(lost);
         assert!(
-            holders == 1 || !anybody,
+            holders == 1 || !clients.iter().any(|(_, lock)| lock.contends()),
             "seed {seed}: {holders} hold, others wait: {:?}",
             clients.iter().map(|it| &it.1).collect::<Vec<_>>()
         );
-        for (_, lock) in clients.iter_mut() {
-            if holder(lock).is_some() || matches!(lock.state(Duration::ZERO), State::Lost) {
-                lock.release();
-            }
+        for (_, lock) in clients.iter_mut().filter(|(_, lock)| holder(lock).is_some()) {
+            lock.leave();
         }
     }
-    for (_, lock) in clients.iter_mut() {
-        assert_eq!(lock.state(Duration::ZERO), State::Idle, "seed {seed}");
+    for (client, lock) in clients.iter() {
+        assert!(has_left(client, lock), "seed {seed}: {lock:?}");
     }
     let path = "/a/locks/x".parse().expect("valid");
     let left = model.children(model.zxid, &path).unwrap_or_default();
@@ -205,7 +188,7 @@ fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
 
 /// Drives one lock until it has nothing more to do. Returns the number of events that it received.
 /// The 50 rounds are enough for the longest listing, in pages of one name or more.
-fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
+fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Contender) -> usize {
     let mut rng = XorShift(7);
     let mut events = 0;
     for _ in 0..50 {
@@ -226,22 +209,19 @@ fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
 #[test]
 fn a_release_wakes_one_waiter_only() {
     let mut model = Model::new();
-    let path: Path = "/locks".parse().expect("valid");
     let mut rng = XorShift(1);
-    let mut clients: Vec<(Client, Lock)> = Vec::new();
+    let mut clients: Vec<(Client, Contender)> = Vec::new();
     for session in 1..=20 {
         let mut client = Client::new(session);
-        let mut lock = Lock::new(Layout::Curator, path.clone());
-        lock.handle(Input::Renewed(FOREVER));
-        lock.acquire(random_id(&mut rng), Bytes::new());
+        let mut lock = join(Layout::Curator, "/locks", random_id(&mut rng));
         quiesce(&mut model, &mut client, &mut lock);
         clients.push((client, lock));
     }
-    assert_eq!(clients[19].1.state(Duration::ZERO), State::Waiting { ahead: Some(19) });
+    assert_eq!(*clients[19].1.phase(), Phase::Waiting { ahead: 19 });
     for round in 0..19 {
         assert!(holder(&clients[round].1).is_some(), "in the order of arrival");
         let (client, lock) = &mut clients[round];
-        lock.release();
+        lock.leave();
         quiesce(&mut model, client, lock);
         let rest = clients[round + 1..].iter_mut();
         let woken: Vec<usize> = rest.map(|(c, l)| quiesce(&mut model, c, l)).collect();
@@ -251,125 +231,8 @@ fn a_release_wakes_one_waiter_only() {
 }
 
 #[test]
-fn past_until_it_is_suspended_and_held_again_with_the_same_token_when_renewed() {
-    let (mut model, mut client) = (Model::new(), Client::new(1));
-    let mut lock = Lock::new(Layout::Curator, "/l".parse().expect("valid"));
-    lock.acquire([1; 16], Bytes::new());
-    quiesce(&mut model, &mut client, &mut lock);
-    let second = Duration::from_secs(1);
-    assert!(matches!(lock.state(second), State::Suspended { .. }));
-    lock.handle(Input::Renewed(2 * second));
-    let held = lock.state(second);
-    assert!(matches!(held, State::Held { until, .. } if until == 2 * second));
-    assert!(matches!(lock.state(2 * second), State::Suspended { .. }));
-    // A late response to an older renewal does not shorten the deadline.
-    lock.handle(Input::Renewed(second));
-    assert_eq!(lock.state(second), held);
-    lock.handle(Input::SessionOver { moved: false });
-    assert_eq!(lock.state(second), State::Lost);
-    lock.handle(Input::Renewed(9 * second));
-    assert_eq!(lock.state(second), State::Lost, "for good");
-    assert_eq!(lock.fence(), None);
-}
-
-#[test]
-fn after_a_loss_the_old_znode_is_deleted_before_contending_again() {
-    let (mut model, mut client) = (Model::new(), Client::new(1));
-    let mut lock = Lock::new(Layout::Curator, "/l".parse().expect("valid"));
-    lock.handle(Input::Renewed(FOREVER));
-    lock.acquire([1; 16], Bytes::new());
-    quiesce(&mut model, &mut client, &mut lock);
-    let token = holder(&lock).expect("alone");
-    lock.handle(Input::SessionOver { moved: true });
-    assert_eq!(lock.state(Duration::ZERO), State::Lost);
-    lock.handle(Input::Renewed(FOREVER));
-    lock.acquire([2; 16], Bytes::new());
-    // A request in flight is lost when the session moves.
-    client.out = None;
-    // Skip the cancellation of the old watch, if there is one.
-    let action = lock.action().map(|action| match action {
-        Action::Unwatch(_) => lock.action(),
-        action => Some(action),
-    });
-    let Some(Some(Action::Submit(txn))) = action else {
-        panic!("{action:?}");
-    };
-    assert!(matches!(txn.ops().next().unwrap(), Op::Delete { .. }));
-    assert_eq!(txn.guards()[0].check, Check::Czxid(token));
-    client.take(Action::Submit(txn));
-    quiesce(&mut model, &mut client, &mut lock);
-    assert!(holder(&lock).expect("contended anew") > token);
-}
-
-#[test]
-fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
-    let seeds = length::pick(30, 200);
-    for seed in 1..=seeds {
-        let mut rng = XorShift(seed * 77 + 1);
-        let mut model = Model::new();
-        let path: Path = "/app/leader".parse().expect("valid");
-        let mut candidates: Vec<(Client, Election)> = (1..=3)
-            .map(|session| {
-                let mut election = Election::new(Layout::Curator, path.clone());
-                election.handle(Input::Renewed(FOREVER));
-                (Client::new(session), election)
-            })
-            .collect();
-        // `eye` is the observer's client.
-        let (mut eye, mut observer) = (Client::new(9), Observer::new(path));
-        // `told` has each leader that the observer has reported, with its *proposal*, the data of
-        // its znode. `proclaim` replaces that data.
-        let mut told: Vec<Leadership> = Vec::new();
-        for step in 0..3_000 {
-            let (client, election) = &mut candidates[rng.below(3) as usize];
-            // In the last third, the candidates only answer requests, so that the election settles.
-            match rng.below(if step > 2_000 { 1 } else { 12 }) {
-                1 => election.resign(),
-                2 | 3 => election.campaign(random_id(&mut rng), "first".into()),
-                4 => {
-                    if let Some(txn) = election.proclaim(format!("{step}").into()) {
-                        let set = model.apply(client.session, &txn);
-                        assert!(matches!(set, Ok(_) | Err(OpError::GuardFailed { .. })));
-                    }
-                }
-                _ => {
-                    client.answer(&mut model, &mut rng, Faults::Off);
-                    client.watch(&model, &mut rng, Faults::Off);
-                    while let Some(input) = client.inputs.pop_front() {
-                        election.handle(input);
-                    }
-                }
-            }
-            while let Some(action) = election.action() {
-                client.take(action);
-            }
-            while let Some(action) = observer.action() {
-                eye.take(action);
-            }
-            eye.answer(&mut model, &mut rng, Faults::On);
-            let faults = if step <= 2_000 { Faults::On } else { Faults::Off };
-            eye.watch(&model, &mut rng, faults);
-            while let Some(input) = eye.inputs.pop_front() {
-                told.extend(observer.handle(input));
-            }
-        }
-        let order: Vec<_> = told.iter().map(|it| (it.token, it.zxid)).collect();
-        assert!(order.is_sorted(), "seed {seed}: {order:?}");
-        let leads = candidates.iter().find_map(|it| it.1.fence());
-        let seen = observer.leadership();
-        assert_eq!(seen.map(|it| &it.path), leads.as_ref().map(|it| &it.path));
-        if let Some(seen) = seen {
-            assert_eq!(seen.proposal, model.nodes[seen.path.as_str()].data);
-            assert_eq!(told.last(), Some(seen), "seed {seed}");
-        }
-    }
-}
-
-#[test]
 fn a_predecessor_deleted_between_two_pages_is_not_missed() {
-    let mut lock = Lock::new(Layout::Kazoo, "/l".parse().expect("valid"));
-    lock.handle(Input::Renewed(FOREVER));
-    lock.acquire([1; 16], Bytes::new());
+    let mut lock = join(Layout::Kazoo, "/l", [1; 16]);
     let Some(Action::Submit(txn)) = lock.action() else {
         panic!("it takes its place first");
     };
@@ -402,11 +265,10 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
 /// listing in pages can miss both, so the writer must list again before it takes the lock.
 #[test]
 fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
-    use super::{contender::Contender, layout::ContenderRole};
-    let mut writer = Contender::new(Layout::Curator, Path::new("/rw").unwrap());
+    let (path, role) = (Path::new("/rw").unwrap(), ContenderRole::Writer);
+    let mut writer = Contender::joining(Layout::Curator, role, path, [0x77; 16], Bytes::new());
     let prefix = Layout::Curator.prefix(ContenderRole::Writer, [0x77; 16]);
     let own = format!("{prefix}0000000002");
-    writer.contend(prefix, Bytes::new());
     assert!(matches!(writer.action(), Some(Action::Submit(_))));
     let created =
         Outcome::Created { path: format!("/rw/{own}").parse().unwrap(), stat: Stat::default() };
@@ -418,5 +280,5 @@ fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
         assert!(std::iter::from_fn(|| writer.action()).any(|it| matches!(it, Action::List { .. })));
         writer.handle(Input::Listed { zxid: Zxid::ZERO, result: Ok(page) });
     }
-    assert_eq!(writer.state(Duration::ZERO), State::Waiting { ahead: Some(1) });
+    assert_eq!(*writer.phase(), Phase::Waiting { ahead: 1 });
 }

@@ -1,20 +1,23 @@
-//! The interface between the client handles and the member or link that serves them.
+//! The interface between clients and the member or link that serves them.
 
 use std::time::Duration;
 
 use crate::{
-    id::{Secret, SessionId, Zxid},
+    id::SessionId,
+    request::{Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId},
+};
+#[cfg(feature = "driver")]
+use crate::{
+    id::{Secret, Zxid},
     namespace::View,
     op::EventList,
-    request::{
-        Access, Attachment, Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId,
-    },
+    request::{Access, Attachment},
 };
 
-/// The server of the handles' requests: a node in this process, or a link to a remote one.
+/// The server of a session's requests: a node in this process, or a link to a remote one.
 ///
 /// Responses, events and detachments are returned as [`Output`](super::Output)s, in apply order.
-pub(crate) trait Endpoint {
+pub(crate) trait SessionEndpoint {
     /// Submits a command to the cluster.
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
@@ -25,11 +28,6 @@ pub(crate) trait Endpoint {
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.submit(request)
     }
-
-    /// Fails if the session has so many requests waiting that there is no room for another one of
-    /// the application. Recipes skip this check, so that an application's load cannot keep them
-    /// from releasing a lock.
-    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
 
     /// Exempts the session write that was just submitted from the request timeout. The write queue
     /// of a service has deadlines of its own, and must eventually learn each write's outcome.
@@ -45,6 +43,34 @@ pub(crate) trait Endpoint {
     /// [`unwatch`](Self::unwatch). Returns the claim's status if that is known at once. Otherwise
     /// the status is the claim's first update.
     fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError>;
+
+    /// Allows a watch to deliver `events` more events.
+    fn credit(&mut self, watch: WatchId, events: u32);
+
+    /// Cancels a watch, or stops tracking a claim. Neither produces further output.
+    fn unwatch(&mut self, watch: WatchId);
+
+    /// Makes the later keep-alives of a session ask for a shorter TTL, for a fast takeover. The
+    /// cluster's minimum TTL limits only the opening of a session, so `ttl` may be below it.
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration);
+
+    /// Returns the current TTL of a session. A TTL can only fall, so every renewal so far was for
+    /// at least this long.
+    fn session_ttl(&self, session: SessionId) -> Option<Duration>;
+
+    /// Returns the earliest expiry of a lease that was requested at `asked`, on the same clock as
+    /// `asked`, which is that of the handles. The result allows for a leader whose clock runs
+    /// faster, and so ends the lease before `asked + ttl`.
+    fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
+}
+
+/// The further requests that a host makes for its handles and its connections.
+#[cfg(feature = "driver")]
+pub(crate) trait Endpoint: SessionEndpoint {
+    /// Fails if the session has so many requests waiting that there is no room for another one of
+    /// the application. Recipes skip this check, so that an application's load cannot keep them
+    /// from releasing a lock.
+    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
 
     /// Returns the next change in the status of a tracked claim.
     ///
@@ -77,27 +103,13 @@ pub(crate) trait Endpoint {
     /// node returns `false`, and the caller must arm a new watch instead.
     fn reload(&mut self, watch: WatchId) -> bool;
 
-    /// Allows a watch to deliver `events` more events.
-    fn credit(&mut self, watch: WatchId, events: u32);
-
     /// Requests a progress notification, which names the zxid up to which a watch has delivered all
     /// events.
     fn progress(&mut self, watch: WatchId);
 
-    /// Cancels a watch, or stops tracking a claim. Neither produces further output.
-    fn unwatch(&mut self, watch: WatchId);
-
     /// Releases the snapshot of a scan that ends before its last page. A scan reads all its pages
     /// from one snapshot of the tree, which `zxid` identifies.
     fn end_scan(&mut self, zxid: Zxid);
-
-    /// Makes the later keep-alives of a session ask for a shorter TTL, for a fast takeover. The
-    /// cluster's minimum TTL limits only the opening of a session, so `ttl` may be below it.
-    fn shorten_session(&mut self, session: SessionId, ttl: Duration);
-
-    /// Returns the current TTL of a session. A TTL can only fall, so every renewal so far was for
-    /// at least this long.
-    fn session_ttl(&self, session: SessionId) -> Option<Duration>;
 
     /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);
@@ -122,14 +134,10 @@ pub(crate) trait Endpoint {
     /// Returns whether a leader is known, or this is the only voter and about to lead. No request
     /// takes effect without a leader.
     fn has_leader(&self) -> bool;
-
-    /// Returns the earliest expiry of a lease that was requested at `asked`, on the same clock as
-    /// `asked`, which is that of the handles. The result allows for a leader whose clock runs
-    /// faster, and so ends the lease before `asked + ttl`.
-    fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
 }
 
 /// The kind of client that has asked to open a session.
+#[cfg(feature = "driver")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OpenerKind {
     /// A handle in the process of the endpoint.

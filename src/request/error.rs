@@ -7,9 +7,8 @@ use thiserror::Error;
 use crate::{
     config::ConfigError,
     id::{LeaseId, NodeId, SessionId, Zxid},
-    op::{LimitName, NOT_REBUILDABLE, OpError, Rights},
-    path::{Path, PathError},
-    recipes::Failure,
+    op::{LimitName, NOT_REBUILDABLE, OpError},
+    path::PathError,
     release::Release,
 };
 
@@ -504,7 +503,7 @@ pub enum Misuse {
     #[error("a write is outstanding: it must be persisted and its token returned first")]
     WriteOut,
     /// The node has output that must be drained first. While a write is waiting to be taken, the
-    /// node accepts only requests, and it can be ticked only when fully drained.
+    /// node accepts only requests and ticks.
     #[error("`ready` must be drained first")]
     NotDrained,
     /// The token belongs to another node, boot or write. Tokens must be returned oldest first.
@@ -520,45 +519,7 @@ pub enum Misuse {
          sequence number of the last reply that was received"
     )]
     NotAcknowledged,
-}
-
-impl From<SubmitError> for Failure {
-    /// Converts a rejection for a recipe. An exceeded limit or a reserved path fails the recipe, as
-    /// the corresponding [`OpError`] does.
-    ///
-    /// A recipe can report no other kind of error, so it retries after all other rejections, even
-    /// those that are not [retryable](SubmitError::is_retryable). If such a rejection persists, end
-    /// the retries by making the recipe leave its queue.
-    fn from(error: SubmitError) -> Self {
-        match error.disposition() {
-            // `NotDone` makes the recipe retry. If the session is lost, the recipe's owner ends the
-            // retries with `Input::SessionOver`.
-            Disposition::Retry | Disposition::Elsewhere | Disposition::SessionLost => Self::NotDone,
-            Disposition::Permanent => as_op_error(error).map_or(Self::NotDone, Self::Op),
-        }
-    }
-}
-
-/// Returns the error of the state machine that has the same meaning as a rejection, if any.
-fn as_op_error(error: SubmitError) -> Option<OpError> {
-    if let SubmitError::Limit { limit, value, max } = error {
-        return Some(OpError::Limit { limit, value, max });
-    }
-    let SubmitError::Reserved { path } = error else { return None };
-    // The prefix of a sequential znode may end with '/', which a valid path must not.
-    let path = Path::new(path.trim_end_matches('/')).ok()?;
-    Some(OpError::NoAuth { path, right: Rights::CREATE })
-}
-
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::Op(error) => Self::Op(error),
-            // Unlike with other unknown outcomes, the write is still in flight, so the recipe must
-            // wait for it before it looks for its effect.
-            RequestError::Unknown(Unknown::TimedOut) => Self::TimedOut,
-            error if error.outcome_unknown() => Self::Unknown,
-            _ => Self::NotDone,
-        }
-    }
+    /// An option of a node's calls was set too late. The calls that were made would not have it.
+    #[error("set the session's TTL, the identities and the layout before the node's first call")]
+    OptionAfterCall,
 }

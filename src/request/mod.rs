@@ -8,7 +8,6 @@ mod access;
 #[cfg(feature = "driver")]
 mod admin;
 mod claim;
-#[cfg(feature = "driver")]
 mod endpoint;
 #[cfg(feature = "driver")]
 pub(crate) mod epoch;
@@ -36,11 +35,10 @@ pub(crate) use access::Access;
 #[cfg(feature = "driver")]
 pub(crate) use admin::{AdminRequest, Chunks};
 pub(crate) use claim::{Claim, ClaimStatus};
+pub(crate) use endpoint::SessionEndpoint;
 #[cfg(feature = "driver")]
 pub(crate) use endpoint::{Endpoint, OpenerKind};
-#[cfg(feature = "driver")]
-pub(crate) use error::Disposition;
-pub(crate) use error::listed;
+pub(crate) use error::{Disposition, listed};
 pub use error::{MembershipError, Misuse, RequestError, SubmitError, Unknown};
 #[cfg(feature = "driver")]
 pub use load::{ClientKind, ClientLoad, ClientLoads, Load};

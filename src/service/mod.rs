@@ -109,6 +109,7 @@ pub use while_held::WhileHeld;
 
 #[doc(inline)]
 pub use crate::recipes::{Layout, State};
+use crate::session::RETRY_DELAY;
 
 /// A handle for the coordination calls of one instance: shared values, elections, locks and more.
 ///
@@ -224,7 +225,7 @@ pub struct Service {
 /// # Creating a service
 impl Service {
     /// The default TTL of the session. With it, other instances take over this long after a crash.
-    pub const TTL: Duration = Duration::from_secs(10);
+    pub const TTL: Duration = crate::session::DEFAULT_TTL;
 
     /// Creates a service that uses `client` and its identities. Its session has the default
     /// [TTL](Self::TTL), unless the client's member has a
@@ -440,6 +441,3 @@ fn with_path<T>(path: impl AsRef<str>, call: impl FnOnce(Path) -> Completion<T>)
         Err(error) => Completion::ready(Err(error)),
     }
 }
-
-/// The delay before a request is repeated after a transient error that names no delay of its own.
-const RETRY_DELAY: Duration = Duration::from_millis(100);

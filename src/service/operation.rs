@@ -60,6 +60,13 @@ impl<'a, T> Operation<'a, T> {
     pub fn wait(self) -> Result<T, Error> {
         self.client.clone().block_on(self)
     }
+
+    /// Runs the call as far as it gets without waiting. Returns `None` if the result is not ready,
+    /// or was already taken. A loop that turns the host calls this after each turn.
+    pub fn try_take(&mut self) -> Option<Result<T, Error>> {
+        self.future.as_ref()?;
+        self.client.clone().poll(Pin::new(self))
+    }
 }
 
 impl<T> Future for Operation<'_, T> {

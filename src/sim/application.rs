@@ -30,6 +30,9 @@ pub(crate) struct Instance<'a> {
     pub(crate) now: Duration,
     /// The random number generator. Any other source of randomness makes runs irreproducible.
     pub(crate) rng: &'a mut Rng,
+    /// The member's host, for calls on its node.
+    #[cfg(quorate_dev)]
+    pub(crate) host: Option<&'a mut crate::driver::Host>,
 }
 
 /// An application that does nothing.

@@ -172,7 +172,6 @@ impl StoreLog {
 
     /// Removes some obsolete records if the log is nearly idle. A busy log removes them with its
     /// writes. Call this about once per second. After an error, the next write fails.
-    #[cfg(any(test, feature = "driver"))]
     pub(crate) fn remove_obsolete(&mut self) {
         if mem::take(&mut self.recent_writes) > IDLE_WRITES_MAX || self.is_poisoned {
             return;
@@ -509,8 +508,6 @@ fn random<const N: usize>() -> Result<[u8; N], StoreError> {
 /// the write's fsync.
 const WRITE_REMOVAL: Amount = Amount { records: 6, bytes: 256 << 10 };
 /// The obsolete records that a nearly idle log removes at once.
-#[cfg(any(test, feature = "driver"))]
 const IDLE_REMOVAL: Amount = Amount { records: 256, bytes: 16 << 20 };
 /// The most writes per second of a nearly idle log.
-#[cfg(any(test, feature = "driver"))]
 const IDLE_WRITES_MAX: usize = 20;

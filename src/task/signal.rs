@@ -11,7 +11,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, Ordering::SeqCst},
     },
-    task::{Poll, Waker},
+    task::{Poll, Wake, Waker},
     thread,
     time::Duration,
 };
@@ -152,6 +152,13 @@ impl HostSignal {
         Poll::Pending
     }
 
+    /// Withdraws the waker, because the host is about to take the work for which it would be woken.
+    pub(crate) fn begin_turn(&self) {
+        let task = self.task.lock().take();
+        self.clear(Work::Turn);
+        drop(task);
+    }
+
     /// Blocks for at most `timeout` until the host [has work](Self::has_work).
     pub(crate) fn wait_for_work(&self, is_blocked: bool, timeout: Duration) {
         self.wait_until(|| self.has_work(is_blocked), timeout);
@@ -205,6 +212,13 @@ impl HostSignal {
             self.woken.wait_while_for(&mut self.task.lock(), |_| !is_over(), timeout);
         }
         self.clear(Work::Turn);
+    }
+}
+
+/// A call that is polled between turns asks for a turn when it can go on.
+impl Wake for HostSignal {
+    fn wake(self: Arc<Self>) {
+        self.request_turn();
     }
 }
 

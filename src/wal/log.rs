@@ -297,7 +297,6 @@ impl Wal {
     }
 
     /// Returns whether the file that the log writes to has been deleted.
-    #[cfg(feature = "driver")]
     pub(crate) fn is_deleted(&self) -> bool {
         self.active.as_ref().is_some_and(|active| active.file.is_deleted())
     }
@@ -707,7 +706,6 @@ impl Wal {
     }
 
     /// Returns a file of the store that all users of the machine can read, if there is one.
-    #[cfg(feature = "driver")]
     pub(crate) fn find_exposed(&self) -> Option<PathBuf> {
         self.fs.find_exposed(&self.dir)
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{Finding, source::Source};
 
 /// The modules by row. A module may import those in earlier rows.
-const ROWS: [&[&str]; 16] = [
+const ROWS: [&[&str]; 17] = [
     &[
         "config",
         "path",
@@ -30,10 +30,11 @@ const ROWS: [&[&str]; 16] = [
     &["command", "wire"],
     &["namespace", "consensus", "recipes"],
     &["request"],
+    &["session"],
     &["node", "remote"],
     &["wal"],
     &["net", "store"],
-    &["task"],
+    &["task", "disk"],
     &["client"],
     &["dispatch"],
     &["driver", "tls"],

@@ -16,7 +16,8 @@
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
 //! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
 //! `--workers` does the same for `ClientHost`s (one run in eight), `--zookeeper` for ZooKeeper
-//! clients (one in three), and `--small-messages` for a limit of 256 bytes (one in eight).
+//! clients (one in three), `--node-calls` for calls on the nodes themselves (one in four), and
+//! `--small-messages` for a limit of 256 bytes (one in eight).
 //! `--machines host`, `healing` or `member` runs only the swarm, and only on that kind of machine.
 //! `--keep-going 1` prints every failure as it is, instead of shrinking the first.
 //! `--ideal 1` uses short links and fast disks in all runs, instead of those that each seed draws.
@@ -128,6 +129,7 @@ fn configure(options: &Options) -> Result<Swarm, String> {
     swarm.machines = options.machines;
     swarm.workers = options.get("--workers").map(|value| value != 0);
     swarm.zookeeper = options.get("--zookeeper").map(|value| value != 0);
+    swarm.node_calls = options.get("--node-calls").map(|value| value != 0);
     swarm.small_messages = options.get("--small-messages").map(|value| value != 0);
     swarm.harsh_world = options.or("--ideal", 0) == 0;
     swarm.checks_progress = options.fault.is_none_or(FaultKind::is_survivable);

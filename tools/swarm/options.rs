@@ -95,7 +95,7 @@ const MACHINES: [(&str, MachineKind); 3] = [
     ("member", MachineKind::Member),
 ];
 /// The numeric options that affect the course of a run.
-const RUN_OPTIONS: [&str; 9] = [
+const RUN_OPTIONS: [&str; 10] = [
     "--nodes",
     "--seconds",
     "--calm",
@@ -104,6 +104,7 @@ const RUN_OPTIONS: [&str; 9] = [
     "--outside",
     "--workers",
     "--zookeeper",
+    "--node-calls",
     "--small-messages",
 ];
 

@@ -19,4 +19,3 @@ pub(crate) mod stream;
 #[cfg(test)]
 pub(crate) mod test_hooks;
 pub(crate) mod writes;
-pub(super) mod written;

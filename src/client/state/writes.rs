@@ -16,12 +16,9 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    client::{
-        Error,
-        error::NodeGone,
-        state::{session::SessionCell, written::Written},
-    },
+    client::state::session::SessionCell,
     op::Txn,
+    session::{Error, NodeGone, written::Written},
     task::HostSignal,
 };
 

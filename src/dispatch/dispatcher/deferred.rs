@@ -10,12 +10,12 @@ use crate::{
     dispatch::{
         Dispatcher,
         routes::{Routed, Waiter, WatchOwner},
-        sessions::SessionWrite,
     },
     id::{Lineage, Zxid},
     namespace::View,
     remote::ZnodeEntry,
     request::{Endpoint, SubmitError, Ticket, WatchId},
+    session::attached::SessionWrite,
 };
 
 impl Dispatcher {
@@ -92,7 +92,7 @@ impl Dispatcher {
         let Some((waiter, write)) = self.routes.take_refused(ticket) else { return };
         if let Some(write) = write {
             // The refused write has not used up its sequence number, so the next write gets it.
-            self.routes.sessions.take_back(write);
+            self.routes.sessions.open_gap(write);
         }
         let unread = self.report_gap(&waiter, write);
         match waiter {

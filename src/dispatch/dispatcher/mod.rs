@@ -28,14 +28,15 @@ use crate::{
         },
     },
     dispatch::{
-        contenders::Runners,
         follows::Follows,
+        holders::Holders,
         routes::{Routed, Routes, Waiter, WatchOwner},
         sessions::session_over_error,
     },
     op::Txn,
     recipes::contender::Contender,
     request::{ClaimStatus, Endpoint, Output, Request, SubmitError, Ticket},
+    session::contenders::Runners,
     task::wake,
 };
 
@@ -48,7 +49,8 @@ pub(crate) struct Dispatcher {
     /// The source of the secrets of sessions, and of the ids in the names of contenders.
     entropy: Entropy,
     pub(crate) routes: Routes,
-    pub(super) runners: Runners,
+    runners: Runners,
+    holders: Holders,
     pub(super) follows: Follows,
     /// The wakers of the promises that were filled in this batch.
     wakers: Vec<Waker>,
@@ -76,10 +78,11 @@ impl Dispatcher {
     pub(crate) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
         Self {
             follows: Follows::new(Arc::clone(&shared)),
+            runners: Runners::new(shared.is_remote()),
             shared,
             entropy,
             routes: Routes::default(),
-            runners: Runners::default(),
+            holders: Holders::default(),
             wakers: Vec::new(),
             copied_shared_events: 0,
             now: Duration::ZERO,
@@ -134,14 +137,19 @@ impl Dispatcher {
             Call::Close { session, promise } => self.close_session(&session, promise, endpoint),
             // The session asks for a TTL below the cluster's minimum, for `fast_takeover`.
             Call::Shorten { session, ttl } => {
-                self.routes.sessions.shorten(endpoint, &session, ttl, self.now);
+                if self.routes.sessions.is_owned_by(&session) {
+                    self.routes.sessions.shorten(endpoint, session.id, ttl, self.now);
+                }
             }
             // This stops the keep-alives, but does not close the session.
             Call::Leave(cell) => self.leave_session(&cell, endpoint),
             Call::Contend { session, start, ownership, promise } => {
                 self.contend(start, session, ownership, promise)
             }
-            Call::Release { id, promise } => self.runners.release(id, promise, self.now),
+            Call::Release { id, promise } => {
+                self.holders.release(id, promise, self.now);
+                self.runners.release(id);
+            }
             // The other calls need a member in this process. A member's host handles them itself,
             // so only a remote client gets here.
             call => call.fail(Error::from(NO_MEMBER).into()),
@@ -159,7 +167,7 @@ impl Dispatcher {
         }
         // Submit the deletes of locks that were released earlier first, so that later writes do not
         // overtake them.
-        self.runners.pump(endpoint, &mut self.routes);
+        self.pump_runners(endpoint);
 
         let mut sent = 0;
         let mut submit = |session: &Arc<SessionCell>, txn, queued| {
@@ -221,7 +229,10 @@ impl Dispatcher {
     pub(crate) fn deliver_claim_updates(&mut self, endpoint: &mut dyn Endpoint) {
         while let Some((watch, status)) = endpoint.next_claim_update() {
             match self.routes.watch_owner(watch) {
-                Some(&WatchOwner::Runner(id)) => self.runners.claim_updated(id, watch, status),
+                Some(&WatchOwner::Runner(id)) => {
+                    self.runners.claim_updated(id, watch, status);
+                    self.update_holders();
+                }
                 Some(&WatchOwner::Connection(client, number)) => {
                     self.routes.route(client, Routed::Claim(number, status));
                 }
@@ -240,7 +251,7 @@ impl Dispatcher {
     pub(crate) fn wake(&mut self) {
         #[cfg(test)]
         {
-            *self.shared.test_hooks.submitted.lock() = self.routes.submitted;
+            *self.shared.test_hooks.submitted.lock() = self.routes.owners.submitted;
         }
         self.follows.wake();
         for waker in self.wakers.drain(..) {
@@ -258,6 +269,7 @@ impl Dispatcher {
     /// Runs the timers of runners, followers and sessions.
     pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.runners.tick(endpoint, &mut self.routes);
+        self.update_holders();
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
     }
@@ -275,18 +287,30 @@ impl Dispatcher {
     /// Submits the pending requests of runners and followers. Returns whether this gave the
     /// endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
-        let has_requests = self.runners.pump(endpoint, &mut self.routes);
+        let has_requests = self.pump_runners(endpoint);
         // `adopt` starts the followers that handles have created, or that the member's previous
         // node has handed back.
         let has_new_followers = self.follows.adopt(endpoint, &mut self.routes);
         has_requests || has_new_followers
     }
 
+    /// Performs the actions of the runners. Returns whether any request was submitted.
+    fn pump_runners(&mut self, endpoint: &mut dyn Endpoint) -> bool {
+        let has_requests = self.runners.pump(endpoint, &mut self.routes);
+        self.update_holders();
+        has_requests
+    }
+
+    /// Passes the reports of the runners on to their handles.
+    fn update_holders(&mut self) {
+        self.holders.update(&mut self.runners, self.now);
+    }
+
     /// Times out the requests that were made before `cutoff`. The endpoint has timeouts of its own,
     /// but those do not pass while the host is blocked and gives it no ticks.
     pub(crate) fn give_up(&mut self, cutoff: Duration) {
-        self.routes.give_up(cutoff);
-        self.runners.give_up(cutoff);
+        self.routes.give_up(cutoff, Waiter::give_up);
+        self.holders.give_up(cutoff);
     }
 
     /// Returns whether the release of a claim or the closing of a session is in flight.
@@ -297,7 +321,8 @@ impl Dispatcher {
     /// Fails all pending calls, because the endpoint has stopped.
     pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
-        self.runners.end(gone);
+        self.runners.clear();
+        self.holders.end(gone);
         self.follows.end();
         // A panic may have ended the turn between a response and its wakeup.
         self.wake();
@@ -379,20 +404,15 @@ impl Dispatcher {
             // A transaction has already created the znode, as for a semaphore permit or a
             // partition.
             Start::Adopt(znode) => Contender::holding(znode),
-            Start::Join { layout, role, path, data } => {
-                // The random id lets the contender recognize its znode if the response to its
-                // creation is lost.
-                let id = match self.entropy.random_bytes() {
-                    Ok(id) => id,
-                    Err(error) => return grant.fill(Err(error)),
-                };
-                let mut contender = Contender::new(layout, path);
-                // The prefix is the name of the contender's znode without its sequence number.
-                contender.contend(layout.prefix(role, id), data);
-                contender
-            }
+            Start::Join { layout, role, path, data } => match self.entropy.random_bytes() {
+                Ok(id) => Contender::joining(layout, role, path, id, data),
+                Err(error) => return grant.fill(Err(error)),
+            },
         };
-        self.runners.contend(contender, session, ownership, grant);
+        let identities = session.client().identities().clone();
+        let logger = self.shared.logger();
+        self.runners.contend(ownership.id, contender, session.id(), identities, logger);
+        self.holders.insert(session, ownership, grant);
     }
 
     /// Passes the response to a request on to the request's waiter.
@@ -400,6 +420,10 @@ impl Dispatcher {
         let Some((waiter, latency)) = self.routes.take_answered(ticket, &output) else {
             return;
         };
+        // The server counts the load of each connection separately.
+        if !matches!(waiter, Waiter::Connection(..)) {
+            self.routes.owners.local_load.count_response(&output);
+        }
         // A write that has succeeded measures the latency of writes. It also shows that the
         // endpoint has applied everything that was committed before the write, so the followers may
         // be loaded from its tree.

@@ -18,7 +18,7 @@ use crate::{
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Waiter},
-        sessions::{SessionOwner, first_keep_alive},
+        sessions::{SessionOwner, session_over_error},
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
@@ -26,6 +26,7 @@ use crate::{
         Attachment, Caller, Consistency, Detach, Endpoint, OpenerKind, Output, Read, ReadOp,
         ReadOutcome, Request,
     },
+    session::attached::first_keep_alive,
 };
 
 impl Dispatcher {
@@ -159,7 +160,8 @@ impl Dispatcher {
         let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
         let key = SessionKey::new(attachment.session, secret, attachment.epoch);
         let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
-        let previous_owner = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
+        let owner = SessionOwner::handle(Arc::clone(&cell), Arc::clone(&self.shared));
+        let previous_owner = self.routes.sessions.attach(&attachment, owner);
         self.report_detached(attachment.session, previous_owner, Detach::Moved, endpoint);
         Ok(Session::new(cell, Client::new(Arc::clone(&self.shared), identities)))
     }
@@ -187,15 +189,17 @@ impl Dispatcher {
         until: Duration,
         endpoint: &mut dyn Endpoint,
     ) {
-        match self.routes.sessions.owner(session, epoch) {
+        match self.routes.sessions.owner_in(session, epoch) {
             Some(SessionOwner::Handle(handle)) => {
+                let cell = Arc::clone(&handle.cell);
+                cell.expiry.renew(until, &self.shared.clock);
                 // With the option `fast_takeover`, the session asks for a shorter TTL, which this
-                // renewal may have granted. `check_shortening` adopts that TTL, or warns if the
-                // cluster keeps ignoring the request for it.
-                handle.cell.expiry.renew(until, &self.shared.clock);
-                self.routes
-                    .sessions
-                    .check_shortening(endpoint, session, self.now, || self.shared.logger());
+                // renewal may have granted.
+                let logger = || self.shared.logger();
+                let sessions = &mut self.routes.sessions;
+                if let Some(ttl) = sessions.check_shortening(endpoint, session, self.now, logger) {
+                    cell.set_ttl(ttl);
+                }
             }
             Some(&SessionOwner::Connection(client)) => {
                 // A session that has ended since is about to be detached.
@@ -224,7 +228,9 @@ impl Dispatcher {
             Some(SessionOwner::Handle(handle)) => {
                 handle.cell.end(cause);
                 // The session's contenders for locks and elections end with it.
-                self.runners.session_over(session, endpoint, &mut self.routes);
+                let error = session_over_error(&handle.cell);
+                self.runners.session_over(session, &error, endpoint, &mut self.routes);
+                self.update_holders();
             }
             Some(SessionOwner::Connection(client)) => {
                 self.routes.route(client, Routed::Detached { session, cause });
@@ -283,7 +289,7 @@ impl Dispatcher {
         promise: Promise<Lease>,
         endpoint: &mut dyn Endpoint,
     ) {
-        if let Some(cell) = self.routes.sessions.lease(session.id(), lease) {
+        if let Some(cell) = self.kept_lease(session.id(), lease) {
             promise.fill(Ok(Lease::new(cell)));
             return;
         }
@@ -315,9 +321,9 @@ impl Dispatcher {
         lease: LeaseId,
         until: Duration,
     ) {
-        match self.routes.sessions.owner(session, epoch) {
+        match self.routes.sessions.owner_in(session, epoch) {
             Some(SessionOwner::Handle(_)) => {
-                if let Some(cell) = self.routes.sessions.lease(session, lease) {
+                if let Some(cell) = self.kept_lease(session, lease) {
                     cell.expiry.renew(until, &self.shared.clock);
                 }
             }
@@ -330,11 +336,23 @@ impl Dispatcher {
 
     /// Tells the owner of a session that one of its additional leases has ended.
     pub(super) fn lease_ended(&mut self, session: SessionId, epoch: u64, lease: LeaseId) {
-        if let Some(&SessionOwner::Connection(client)) = self.routes.sessions.owner(session, epoch)
-        {
-            self.routes.route(client, Routed::LeaseEnded { session, lease });
+        match self.routes.sessions.owner_in(session, epoch) {
+            Some(SessionOwner::Handle(_)) => {
+                let kept = self.routes.sessions.forget_lease(session, lease);
+                if let Some(cell) = kept.and_then(|cell| cell.upgrade()) {
+                    cell.end();
+                }
+            }
+            Some(&SessionOwner::Connection(client)) => {
+                self.routes.route(client, Routed::LeaseEnded { session, lease });
+            }
+            None => {}
         }
-        self.routes.sessions.lease_ended(session, epoch, lease);
+    }
+
+    /// Returns the state of a lease if it has handles here.
+    fn kept_lease(&self, session: SessionId, lease: LeaseId) -> Option<Arc<LeaseCell>> {
+        self.routes.sessions.lease(session, lease)?.upgrade()
     }
 
     /// Returns the handle of a lease. Its keep-alives are sent from the time `first_at` on, for as
@@ -342,7 +360,14 @@ impl Dispatcher {
     fn start_keep_alives(&mut self, cell: LeaseCell, first_at: Duration) -> Lease {
         let cell = Arc::new(cell);
         let lease = Lease::new(Arc::clone(&cell));
-        self.routes.sessions.keep_lease(&cell, lease.session().id(), first_at);
+        let session = lease.session().id();
+        self.routes.sessions.keep_lease(
+            session,
+            cell.id,
+            Arc::downgrade(&cell),
+            cell.ttl,
+            first_at,
+        );
         lease
     }
 }

@@ -39,8 +39,8 @@ use crate::{
         ServerMessage, ServerPayload,
     },
     request::{
-        Attachment, Claim, ClaimStatus, Detach, Endpoint as _, ReadOutcome, Request, SubmitError,
-        WatchId,
+        Attachment, Claim, ClaimStatus, Detach, ReadOutcome, Request, SessionEndpoint as _,
+        SubmitError, WatchId,
     },
     task::Clock,
 };

@@ -73,7 +73,7 @@ impl Dispatcher {
         // `local_load` is the statistic of this process's own handles. The server counts the events
         // of each connection separately.
         if !matches!(self.routes.watch_owner(watch), None | Some(WatchOwner::Connection(..))) {
-            self.routes.local_load.events += changes.events.len() as u64;
+            self.routes.owners.local_load.events += changes.events.len() as u64;
         }
         let Some(owner) = self.routes.watch_owner(watch) else {
             return;
@@ -91,8 +91,7 @@ impl Dispatcher {
                 stream.push(changes);
             }
             WatchOwner::Runner(id) => {
-                endpoint.credit(watch, event_count);
-                self.runners.events(id, changes.events.into_vec());
+                self.runners.events(id, watch, changes.events.into_vec(), endpoint)
             }
             // Copying more events would make this turn too long, so the group's watch is ended,
             // which makes the group load a new snapshot. That takes only a view of the tree, which
@@ -141,9 +140,7 @@ impl Dispatcher {
                 // credit for its events, so it can spare the one that a notification costs.
                 self.follows.set_in_sync(group);
             }
-            // The notification has cost one credit. If that were not returned, the watch of a
-            // contender would run out, and never report that its predecessor has left.
-            Some(WatchOwner::Runner(_)) => endpoint.credit(watch, 1),
+            Some(&WatchOwner::Runner(id)) => self.runners.events(id, watch, Vec::new(), endpoint),
             Some(&WatchOwner::Connection(client, number)) => {
                 self.routes.route(client, Routed::Progress(number, zxid));
             }

@@ -67,7 +67,7 @@ impl Queue {
         // Nothing is ever sent. The runner holds the sender, and drops it after the log.
         let (open, closed) = crossbeam_channel::bounded(0);
         if let Some(runner) = &mut self.state.lock().runner {
-            runner.log_open = Some(open);
+            runner.observer.log_open = Some(open);
         }
         closed
     }

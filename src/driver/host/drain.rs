@@ -77,6 +77,12 @@ impl Host {
             self.server.deliver(&mut self.node, &mut self.dispatcher);
         }
 
+        #[cfg(quorate_dev)]
+        if !ready.events.is_empty() {
+            self.woke_handles = true;
+            self.call_events.extend(ready.events);
+        }
+
         // Freeing large values would delay the turn.
         if !ready.garbage.is_empty() {
             self.background_tasks.push(BackgroundTask::drop(ready.garbage));
@@ -146,7 +152,7 @@ impl Host {
                     start_ahead(ready, &mut *self.transport, &mut self.disk);
                 }))
             } else {
-                node.ready()
+                node.ready_ahead(None)
             }
         })
     }

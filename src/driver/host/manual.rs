@@ -6,7 +6,7 @@ use std::{
     mem,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -106,6 +106,35 @@ impl Host {
     /// [`woken`](Self::woken).
     pub fn wait(&self, timeout: Duration) {
         self.shared.signal.wait_for_work(self.is_paused(), timeout);
+    }
+
+    /// Sets the waker of a loop that sleeps elsewhere, such as in mio, epoll or io_uring, or on a
+    /// blocking socket. Set it once, and use neither [`woken`](Self::woken) nor
+    /// [`wait`](Self::wait).
+    ///
+    /// After each turn, sleep for at most [`Turn::timeout`]. The host calls the waker, from any
+    /// thread and at most once until the next turn, when it gets work before then. The wake-up must
+    /// not be lost if it comes just before the sleep, as with an eventfd or `mio::Waker`.
+    ///
+    /// ```
+    /// use std::{net::UdpSocket, sync::Arc, task::Wake};
+    ///
+    /// /// A socket that is connected to the one on which the loop sleeps.
+    /// struct Bell(UdpSocket);
+    ///
+    /// impl Wake for Bell {
+    ///     fn wake(self: Arc<Self>) {
+    ///         let _ = self.0.send(&[]);
+    ///     }
+    /// }
+    /// # fn example(mut host: quorate::Host, bell: Bell) {
+    /// host.set_waker(Arc::new(bell).into());
+    /// # }
+    /// ```
+    #[doc(alias("mio", "epoll", "eventfd"))]
+    pub fn set_waker(&mut self, waker: Waker) {
+        let is_blocked = self.is_paused();
+        self.waker.set(waker, &self.shared.signal, is_blocked);
     }
 
     /// Returns whether the host has no transport, so that the application sends its messages.

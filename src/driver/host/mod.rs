@@ -28,6 +28,7 @@ pub use self::{builder::HostBuilder, manual::Woken, open::HostError};
 use self::{healing::Healing, manual::Manual};
 use crate::{
     client::{Client, NodeGone, Shared, completion::Failure, mailbox::Calls},
+    disk::jobs::SCRUB_INTERVAL,
     dispatch::Dispatcher,
     driver::{
         BackgroundTask, BackgroundTaskDone, Inbox, Meter, Probes, SystemClock, Transport,
@@ -35,6 +36,7 @@ use crate::{
         disk::{ClosedFlag, Disk, Job, Queue},
         handle_loop::HandleLoop,
         inbox::Arrivals,
+        loop_waker::LoopWaker,
         probes::Permission,
         random::RandomSource,
         server::Server,
@@ -107,6 +109,9 @@ pub struct Host {
     sockets: Option<Sockets>,
     /// The tasks that the turns have produced, until they are run or taken.
     background_tasks: Vec<BackgroundTask>,
+    /// The events of the calls that the project's simulations make on the node itself.
+    #[cfg(quorate_dev)]
+    pub(crate) call_events: Vec<crate::node::Event>,
     /// The time until which the host keeps publishing views after the last read of one. `None`
     /// while no view is published.
     publish_until: Option<Duration>,
@@ -145,6 +150,7 @@ pub struct Host {
     /// The state of a manual host, whose messages the application sends. `None` if the host has a
     /// transport.
     manual: Option<Manual>,
+    waker: LoopWaker,
 }
 
 /// The result of [`Host::turn`].
@@ -186,8 +192,10 @@ impl Host {
     /// [`Mistake::FastClock`]. For virtual time, use [`HostBuilder::simulated`].
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
-        let turn = self.turn_without_tasks(now);
+        self.waker.begin_turn(&self.shared.signal);
+        let mut turn = self.turn_without_tasks(now);
         self.run_background_tasks();
+        self.waker.end_turn(&mut turn, &self.shared.signal, self.is_paused());
         turn
     }
 
@@ -574,9 +582,6 @@ impl fmt::Debug for Host {
     }
 }
 
-/// The interval between scrub jobs. Each retries the log's background tasks that have failed, for
-/// example on a full disk. Only a few of the jobs also read up to 4 MiB (see `SCRUBS_PER_READ`).
-const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks for which views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;
 

@@ -11,6 +11,7 @@ use super::{Host, healing::Healing};
 use crate::{
     client::{Shared, mailbox::Calls},
     config::{Config, ConfigError},
+    disk::DiskOpenError,
     dispatch::Dispatcher,
     driver::{
         Differs, HostContext, Inbox, Log, Meter, SystemClock, Transport, clock::TurnClock,
@@ -44,6 +45,16 @@ pub enum HostError {
     /// The transport's size limit is too small.
     #[error(transparent)]
     Config(#[from] ConfigError),
+}
+
+impl From<DiskOpenError> for HostError {
+    fn from(error: DiskOpenError) -> Self {
+        match error {
+            DiskOpenError::Wal(error) => Self::Wal(error),
+            DiskOpenError::Store(error) => Self::Store(error),
+            DiskOpenError::Node(error) => Self::Node(error),
+        }
+    }
 }
 
 impl Host {
@@ -157,6 +168,8 @@ impl Host {
             has_successor: true,
             sockets: made_for.sockets,
             background_tasks: Vec::new(),
+            #[cfg(quorate_dev)]
+            call_events: Vec::new(),
             publish_until: None,
             outstanding_log_tasks: 0,
             next_scrub: Duration::ZERO,
@@ -174,6 +187,7 @@ impl Host {
             next_permission_release: Duration::ZERO,
             next_permission_renewal: Duration::ZERO,
             manual: None,
+            waker: Default::default(),
         })
     }
 

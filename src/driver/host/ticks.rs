@@ -81,7 +81,7 @@ impl Host {
     /// Ticks the node, and does the host's periodic work. A node that refuses the tick is ticked
     /// again in the next turn.
     fn tick_node(&mut self, now: Now) {
-        if self.node.tick(now).is_err() {
+        if self.node.tick_drained(now).is_err() {
             return;
         }
 

@@ -31,7 +31,7 @@ use crate::{
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, WatchOwner},
-        sessions::{SessionWrite, Sessions},
+        sessions::Sessions,
     },
     flow::{Flow, Source},
     id::{Secret, SessionId, Zxid},
@@ -40,8 +40,9 @@ use crate::{
     path::Path,
     request::{
         Attachment, Caller, ClientKind, ClientLoad, Detach, Endpoint, Load, Output, Read, Request,
-        RequestError, Seq, SubmitError, Ticket, Watch, WatchId,
+        RequestError, Seq, SessionEndpoint, SubmitError, Ticket, Watch, WatchId,
     },
+    session::attached::SessionWrite,
 };
 
 /// The open gateways of a member.
@@ -401,7 +402,7 @@ impl Gateways {
         let kinds = vec![EventKind::Created, EventKind::DataChanged, EventKind::Deleted];
         let caller = Caller::Plain(Identities::superuser());
         let filter = Filter::Subtree(Path::root());
-        match Endpoint::watch(node, Watch { caller, kinds, ..Watch::of(filter, u32::MAX) }) {
+        match SessionEndpoint::watch(node, Watch { caller, kinds, ..Watch::of(filter, u32::MAX) }) {
             Ok(watch) => {
                 let id = cell.id;
                 // The watch belongs to the whole gateway, so the numbers of the client and the
@@ -582,7 +583,7 @@ impl Client {
             GatewayRequest::Open { secret, ttl, identities, seen } => {
                 check_seen(seen, node.zxid()).map_err(session_refusal)?;
                 let request = Request::OpenSession { secret, ttl, identities };
-                let ticket = Endpoint::submit(node, request).map_err(session_refusal)?;
+                let ticket = SessionEndpoint::submit(node, request).map_err(session_refusal)?;
                 Ok((ticket, None))
             }
             GatewayRequest::Attach { session, secret, identities, seen } => {
@@ -600,7 +601,7 @@ impl Client {
             GatewayRequest::Read(op, consistency) => {
                 let session = self.session().ok_or_else(no_session)?;
                 let read = Read { caller: Caller::Session(session), op, consistency };
-                match Endpoint::read(node, read) {
+                match SessionEndpoint::read(node, read) {
                     Ok(ticket) => Ok((ticket, None)),
                     Err(error) => {
                         let result = Err(Error::Submit(error));
@@ -630,7 +631,7 @@ impl Client {
             _ => (node.session_epoch(session).unwrap_or(0), RETRIES_MAX),
         };
         let attaching = Attaching { session, secret, identities, retries_left };
-        let ticket = Endpoint::submit(node, attaching.request(previous.saturating_add(1)))?;
+        let ticket = SessionEndpoint::submit(node, attaching.request(previous.saturating_add(1)))?;
         self.attaching = Some(attaching);
         Ok(ticket)
     }
@@ -664,7 +665,7 @@ impl Client {
         };
         let attaching = self.attaching.as_mut()?;
         attaching.retries_left = attaching.retries_left.checked_sub(1)?;
-        Endpoint::submit(node, attaching.request(epoch.saturating_add(1))).ok()
+        SessionEndpoint::submit(node, attaching.request(epoch.saturating_add(1))).ok()
     }
 
     /// Delivers the refusals whose earlier requests have all been answered.

@@ -42,7 +42,7 @@ impl Server {
         // The node counts the requests of this process, and the dispatcher counts what they
         // receive.
         let mut local = node.local_load();
-        local += routes.local_load;
+        local += routes.owners.local_load;
         let mut closed = self.remote.closed_load;
         closed += self.gateways.closed_load;
 

@@ -65,7 +65,6 @@ impl Node {
     }
 
     /// Returns the error for a request that the node cannot accept because it is blocked.
-    #[cfg(feature = "driver")]
     pub(crate) fn blocked_error(&self) -> crate::request::SubmitError {
         if self.disk.is_out_of_space() {
             crate::request::SubmitError::DiskFull

@@ -165,7 +165,7 @@ impl Node {
         // Several watches can share one list of events, which a `Host` takes without copying it. A
         // bare node must copy the list for each watch, within the budget of its turns, so applying
         // waits for those copies instead of queuing further lists.
-        let is_backed_up = !self.is_hosted && self.watches.sharing.has_queued();
+        let is_backed_up = !self.hands_over_shared_events() && self.watches.sharing.has_queued();
         // After a snapshot, the events of its changes must precede the responses to later commands.
         if is_backed_up || self.watches.is_resuming() {
             return false;

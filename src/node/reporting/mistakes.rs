@@ -2,7 +2,7 @@
 //!
 //! A host ticks its node and returns credit by itself, so most checks apply only to a bare node.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use crate::{
     id::NodeId,
@@ -16,9 +16,6 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Mistake {
-    /// A tick was refused because the node had not been drained, and was not repeated. The node's
-    /// time falls behind, so sessions expire and elections start late or never.
-    TicksRefused,
     /// A watch has undelivered events, but no credit. This is harmless if the application withholds
     /// credit on purpose, for backpressure.
     NoCredit(WatchId),
@@ -44,8 +41,6 @@ pub enum Mistake {
 /// The evidence of mistakes.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Mistakes {
-    /// The time of the first tick that was refused since the last accepted one.
-    refused_since: Option<Duration>,
     /// The mistakes that stay in the status after their last occurrence, at most one of each kind.
     reports: Vec<LoggedMistake>,
     /// The earliest tick at which a lack of credit is logged again.
@@ -81,27 +76,6 @@ struct LoggedMistake {
 }
 
 impl Node {
-    /// Records a tick that was refused because the node was not drained.
-    pub(in crate::node) fn note_refused_tick(&mut self, now: Duration) {
-        self.mistakes.refused_since.get_or_insert(now);
-        self.check_for_lost_tick(now);
-    }
-
-    /// Reports a refused tick that the caller has not repeated promptly.
-    fn check_for_lost_tick(&mut self, now: Duration) {
-        if self.is_hosted {
-            return;
-        }
-        let Some(refused_since) = self.mistakes.refused_since else {
-            return;
-        };
-        // A caller that drains the node and repeats the tick at once has lost no time.
-        if now.saturating_sub(refused_since) < self.config.tick_interval / 2 {
-            return;
-        }
-        self.report_mistake(Mistake::TicksRefused);
-    }
-
     /// Shows `mistake` in the status for [`REPORT_TICKS`], and logs it once in that time.
     pub(crate) fn report_mistake(&mut self, mistake: Mistake) {
         let tick = self.clock.tick;
@@ -188,9 +162,6 @@ impl Node {
 
     /// Logs the mistakes that have become evident, at a tick that the node has accepted.
     pub(in crate::node) fn tick_mistakes(&mut self) {
-        self.check_for_lost_tick(self.clock.now.mono);
-        self.mistakes.refused_since = None;
-
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
         // `has_moved` is set once two ticks have had different times. A few ticks with the same
@@ -260,10 +231,6 @@ impl Rejections {
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TicksRefused => f.write_str(
-                "ticks are refused, so expiries and elections are late or missing: call \
-                 `Node::ready` until it returns `None` directly before `Node::tick`",
-            ),
             Self::NoCredit(watch) => write!(
                 f,
                 "watch {} has stopped delivering events: call `Node::credit` for the events that \

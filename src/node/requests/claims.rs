@@ -5,8 +5,6 @@
 //! claim leaves the table, with an update for its holder, in the step that breaks either condition.
 //! Checked by `check_claims`.
 
-#![cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only hosted recipes have claims"))]
-
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use foldhash::fast::FixedState;
@@ -60,6 +58,7 @@ impl Node {
     }
 
     /// Returns whether a claim has ended since the host last took the updates.
+    #[cfg(feature = "driver")]
     pub(crate) fn has_claim_updates(&self) -> bool {
         !self.claims.updates.is_empty()
     }
@@ -131,8 +130,19 @@ impl Claims {
     }
 
     /// Takes the oldest update: the id of a claim that has ended, and the cause.
+    #[cfg(feature = "driver")]
     pub(crate) fn next_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
         self.updates.pop_front()
+    }
+
+    /// Takes the updates of the claims that `is_own` selects, oldest first.
+    pub(crate) fn take_updates(
+        &mut self,
+        is_own: impl Fn(WatchId) -> bool,
+    ) -> Vec<(WatchId, ClaimStatus)> {
+        let own = self.updates.iter().copied().filter(|&(id, _)| is_own(id)).collect();
+        self.updates.retain(|&(id, _)| !is_own(id));
+        own
     }
 
     pub(crate) fn len(&self) -> usize {

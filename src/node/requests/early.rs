@@ -100,7 +100,8 @@ impl Node {
         self.source = current;
 
         let Err(error) = submitted else { return };
-        if self.is_hosted {
+        let is_for_call = self.calls.as_ref().is_some_and(|calls| calls.has_requested(ticket));
+        if self.is_hosted && !is_for_call {
             self.early.refused.push((ticket, error));
         } else {
             // No `Output` can carry a `SubmitError`. The caller gets the error when it retries.

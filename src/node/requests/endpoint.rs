@@ -1,32 +1,38 @@
-//! The `Endpoint` implementation of a node, which serves the handles in its own process.
+//! A node as the endpoint of its own calls, and of the handles in its process.
 //!
-//! The trait documents the methods. Most of them call the node's method of the same name, and count
+//! The traits document the methods. Most of them call the node's method of the same name, and count
 //! the request for the load report and the metrics. Those that matter only for a remote client do
 //! nothing here.
 
 use std::time::Duration;
 
+#[cfg(feature = "driver")]
 use crate::{
     flow::Source,
-    id::{Secret, SessionId, Zxid},
+    id::{Secret, Zxid},
     namespace::View,
-    node::Node,
     op::EventList,
+    request::{Access, Attachment, Endpoint, Load, OpenerKind},
+};
+use crate::{
+    id::SessionId,
+    node::Node,
     request::{
-        Access, Attachment, Claim, ClaimStatus, Endpoint, Load, OpenerKind, Read, Request,
-        SubmitError, Ticket, Watch, WatchId,
+        Claim, ClaimStatus, Read, Request, SessionEndpoint, SubmitError, Ticket, Watch, WatchId,
     },
     time::as_micros,
 };
 
-impl Endpoint for Node {
+impl SessionEndpoint for Node {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        #[cfg(feature = "driver")]
         self.count_local(|load| load.count_request(&request));
         let result = Self::submit(self, request);
         self.count_refusal(result)
     }
 
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        #[cfg(feature = "driver")]
         self.count_local(|load| load.count_request(&request));
         // Unlike `submit`, this does not refuse a new session on a full disk, because a service
         // that has closed its unused session needs a new one even to delete znodes.
@@ -34,16 +40,12 @@ impl Endpoint for Node {
         self.count_refusal(result)
     }
 
-    fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
-        // A node refuses an excess request at once, so a session has no waiting requests to check.
-        Ok(())
-    }
-
     fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
         self.pending.disable_timeout(session, ticket);
     }
 
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+        #[cfg(feature = "driver")]
         self.count_local(|load| load.reads += 1);
         let result = Self::read(self, read);
         self.count_refusal(result)
@@ -57,6 +59,36 @@ impl Endpoint for Node {
     fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError> {
         let (id, status) = self.check_and_track_claim(claim);
         Ok((id, Some(status)))
+    }
+
+    fn credit(&mut self, watch: WatchId, events: u32) {
+        Self::credit(self, watch, events);
+    }
+
+    fn unwatch(&mut self, watch: WatchId) {
+        Self::unwatch(self, watch);
+        // The id may be that of a claim instead.
+        self.claims.remove(watch);
+    }
+
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        self.pending.keep_alives.shorten(session, as_micros(ttl));
+    }
+
+    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        self.namespace.session_ttl_us(session).map(Duration::from_micros)
+    }
+
+    fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration {
+        self.earliest_expiry(asked, as_micros(ttl))
+    }
+}
+
+#[cfg(feature = "driver")]
+impl Endpoint for Node {
+    fn check_backlog(&self, _: SessionId) -> Result<(), SubmitError> {
+        // A node refuses an excess request at once, so a session has no waiting requests to check.
+        Ok(())
     }
 
     fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
@@ -102,30 +134,12 @@ impl Endpoint for Node {
         false
     }
 
-    fn credit(&mut self, watch: WatchId, events: u32) {
-        Self::credit(self, watch, events);
-    }
-
     fn progress(&mut self, watch: WatchId) {
         Self::progress(self, watch);
     }
 
-    fn unwatch(&mut self, watch: WatchId) {
-        Self::unwatch(self, watch);
-        // The id may be that of a claim instead.
-        self.claims.remove(watch);
-    }
-
     fn end_scan(&mut self, zxid: Zxid) {
         self.scans.end(zxid);
-    }
-
-    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
-        self.pending.keep_alives.shorten(session, as_micros(ttl));
-    }
-
-    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
-        self.namespace.session_ttl_us(session).map(Duration::from_micros)
     }
 
     fn leave_session(&mut self, _: SessionId) {
@@ -150,24 +164,23 @@ impl Endpoint for Node {
         let is_only_member = self.membership.members.keys().eq([&self.config.id]);
         is_only_member || self.following.leader.is_some()
     }
-
-    fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration {
-        self.earliest_expiry(asked, as_micros(ttl))
-    }
 }
 
 impl Node {
     /// Returns the counts of the requests of the handles in this process.
+    #[cfg(feature = "driver")]
     pub(crate) fn local_load(&self) -> Load {
         self.local_load
     }
 
     /// Returns whether [`Endpoint::next_access_report`] has a report.
+    #[cfg(feature = "driver")]
     pub(crate) fn has_access_reports(&self) -> bool {
         self.watches.has_access_reports()
     }
 
     /// Applies `count` to the local load, if the current request comes from this process.
+    #[cfg(feature = "driver")]
     fn count_local(&mut self, count: impl FnOnce(&mut Load)) {
         if self.source == Source::Local {
             count(&mut self.local_load);

@@ -86,7 +86,6 @@ impl KeepAlives {
     }
 
     /// Makes the later keep-alives of a session ask for a short TTL.
-    #[cfg(feature = "driver")]
     pub(crate) fn shorten(&mut self, session: SessionId, ttl_us: u64) {
         if let Some(renewals) = self.renewals.get_mut(&(session, None)) {
             // A TTL of 0 would mean that none is requested.

@@ -18,7 +18,6 @@ mod answers;
 mod capacity;
 pub(super) mod claims;
 pub(super) mod early;
-#[cfg(feature = "driver")]
 pub(super) mod endpoint;
 pub(super) mod following;
 #[cfg(feature = "driver")]

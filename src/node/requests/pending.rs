@@ -213,7 +213,6 @@ impl PendingCommands {
     }
 
     /// Exempts the newest command of a session from the request timeout.
-    #[cfg(feature = "driver")]
     pub(crate) fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
         if let Some(queue) = self.sessions.get_mut(&session) {
             queue.disable_timeout(ticket);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::{
     config::Config,
     mutant::Mutant,
-    node::{Mistake, Node},
+    node::{Ended, Mistake, Misuse, Node},
     time::{Now, as_micros},
 };
 
@@ -32,7 +32,7 @@ pub(in crate::node) struct NodeClock {
 /// The limit on the rate of a bare node's ticks (docs/design/run-loop.md, "Early ticks").
 #[derive(Debug, Default)]
 pub(in crate::node) struct TickSchedule {
-    /// The time of the last call of `tick`.
+    /// The time of the last call of `tick` on a node that was not blocked.
     last_call: Option<Duration>,
     /// Whether any two calls have had different times. Until then, every call counts as a tick.
     has_moved: bool,
@@ -40,11 +40,19 @@ pub(in crate::node) struct TickSchedule {
     repeats: u64,
     /// The earliest time at which a call counts as the next tick.
     earliest: Duration,
+    /// The time of the last call of `tick`, even if the node was blocked.
+    latest: Duration,
+    /// The tick that waits until the node is drained.
+    postponed: Option<Now>,
+    /// The time from which a tick causes a batch, even an empty one.
+    batch_due_at: Option<Duration>,
+    /// Whether that time has come.
+    pub(in crate::node) owes_batch: bool,
 }
 
 impl TickSchedule {
     /// Records a call of `tick`, and returns whether it is too early to count.
-    pub(in crate::node) fn is_early(&mut self, now: Duration) -> bool {
+    fn is_early(&mut self, now: Duration) -> bool {
         let last_call = self.last_call.replace(now).unwrap_or(now);
         self.has_moved |= now != last_call;
         self.repeats = if now == last_call { self.repeats + 1 } else { 0 };
@@ -107,6 +115,96 @@ impl Config {
 }
 
 impl Node {
+    /// Advances the node's clock. Call this on every pass of the loop, before draining
+    /// [`ready`](Self::ready), and at the latest after the [`timeout`](Self::timeout).
+    ///
+    /// A call before the next tick is due does not count as a tick, and shortens no timeout. If the
+    /// node has input, the tick takes place at the end of the drain. [`Now::mono`] must advance from
+    /// one call to the next, also in a test, so do not round it; see [`Mistake::FrozenClock`].
+    ///
+    /// A loop that was delayed calls this once, and does not replay the missed ticks. Raft's timers
+    /// make up for them, unless the gap is so long that the process was probably paused. Leases age
+    /// by at most one tick interval per call, because a renewal may have arrived at the very end of
+    /// the gap. A slow loop therefore makes them expire late. A [`Host`](crate::driver::Host) knows
+    /// when its input has arrived, and counts up to two election timeouts of the gap.
+    ///
+    /// Keep ticking a node that [is blocked](Self::is_blocked). Raft's time then stands still, but
+    /// calls time out, and the loss of a lock is reported.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Misuse::TokenDropped`] if the token of a write was dropped.
+    pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
+        let schedule = &mut self.tick_schedule;
+        schedule.owes_batch |= schedule.batch_due_at.take_if(|at| now.mono >= *at).is_some();
+        schedule.latest = now.mono;
+        match self.begin_tick(now) {
+            Err(Misuse::WriteOut) => return Ok(()),
+            result => result?,
+        }
+        if self.tick_schedule.is_early(now.mono) {
+            // Timeouts are measured in ticks, so an early tick would shorten all of them.
+            self.handle_early_tick(now.mono);
+        } else if self.needs_drain() {
+            // The time counts now, or it would also count against a renewal that arrives between
+            // this call and the tick.
+            self.count_time(now.mono);
+            self.tick_schedule.postponed = Some(now);
+        } else {
+            self.tick_schedule.postponed = None;
+            self.run_tick(now);
+        }
+        Ok(())
+    }
+
+    /// Runs the tick that has waited for the end of a drain. Returns whether there was one.
+    pub(in crate::node) fn run_postponed_tick(&mut self) -> bool {
+        let may_tick = !self.is_blocked();
+        let postponed = self.tick_schedule.postponed.take_if(|_| may_tick);
+        postponed.map(|now| self.run_tick(now)).is_some()
+    }
+
+    /// Returns how long the loop may sleep after `now`, unless a message arrives or it has a call
+    /// to make. That is zero if the node has work.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if the node has stopped for good, once its last batch has been taken.
+    #[doc(alias("poll_timeout", "next_tick", "has_ready"))]
+    pub fn timeout(&self, now: Now) -> Result<Duration, Ended> {
+        let calls = self.calls.as_ref();
+        let has_input = self.needs_drain() || self.has_more();
+        if (has_input && !self.is_blocked()) || calls.is_some_and(|calls| calls.has_events()) {
+            return Ok(Duration::ZERO);
+        }
+        if let Some(ended) = &self.ended {
+            return Err(ended.clone());
+        }
+        let interval = self.config.tick_interval;
+        let next_tick = if self.is_blocked() {
+            now.mono.saturating_add(interval)
+        } else {
+            self.tick_schedule.earliest
+        };
+        let next_loss = calls.map_or(Duration::MAX, |calls| calls.next_loss());
+        Ok(next_tick.min(next_loss).saturating_sub(now.mono).min(interval * 2))
+    }
+
+    /// Makes the first tick after `delay` cause a batch, so that the loop calls the storage even if
+    /// the node writes nothing. An earlier request stays.
+    #[cfg(feature = "wal")]
+    pub(crate) fn request_batch(&mut self, delay: Duration) {
+        let at = self.latest_time().saturating_add(delay);
+        let due_at = self.tick_schedule.batch_due_at.get_or_insert(at);
+        *due_at = at.min(*due_at);
+    }
+
+    /// Returns the time of the last call of `tick`, whether or not it has counted.
+    #[cfg(feature = "wal")]
+    pub(crate) fn latest_time(&self) -> Duration {
+        self.tick_schedule.latest
+    }
+
     /// Reports that all input since the last tick had arrived by `time`. A host calls this before
     /// it drains that input, so that no lease begins earlier than its request.
     #[cfg(feature = "driver")]
@@ -125,7 +223,7 @@ impl Node {
     }
 
     /// Handles a call of `tick` that is too early to count as one.
-    pub(in crate::node) fn handle_early_tick(&mut self, now: Duration) {
+    fn handle_early_tick(&mut self, now: Duration) {
         // On a bare node, each call counts at most one interval against leases, but the gap between
         // two accepted ticks may be longer. The early calls therefore count their time too.
         self.count_time(now);

@@ -40,24 +40,71 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) command_block: BytesMut,
     /// The work that this drain has done.
     pub(in crate::node) budget: Budget,
-    /// Whether there has been input since the last drain. If so, a tick fails with
-    /// `Misuse::NotDrained`.
+    /// Whether there has been input since the last drain. If so, a tick must wait.
     pub(in crate::node) is_due: bool,
 }
 
 impl Node {
     /// Returns the next batch of work, or `None` if the node is drained.
     ///
-    /// Also returns `None` while the node [is blocked](Self::is_blocked). Each drain does a bounded
-    /// amount of work; see [`has_more`](Self::has_more).
+    /// While the node [is blocked](Self::is_blocked), a batch has only events. Each drain does a
+    /// bounded amount of work, after which the [`timeout`](Self::timeout) is zero if more remains.
     pub fn ready(&mut self) -> Option<Ready> {
-        self.ready_ahead(None)
+        loop {
+            if let Some(ready) = self.ready_ahead(None) {
+                return Some(ready);
+            }
+            if !self.run_postponed_tick() {
+                return mem::take(&mut self.tick_schedule.owes_batch).then(Ready::default);
+            }
+        }
     }
 
-    /// Like [`ready`](Self::ready), for a caller that persists asynchronously. New entries and
+    /// Like [`ready`](Self::ready), for a host, which persists asynchronously. New entries and
     /// messages may be passed to `ahead` before committed entries are applied, so that the disk and
     /// the peers work in parallel.
     pub(crate) fn ready_ahead(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
+        if self.calls.is_some() {
+            self.next_batch_with_events(ahead)
+        } else {
+            self.next_batch(ahead)
+        }
+    }
+
+    /// Runs the calls around the next batch.
+    fn next_batch_with_events(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
+        // Waiting events go out alone. The application must learn of a loss before the node deletes
+        // the znode, and must not have to wait for a write.
+        let mut events = Vec::new();
+        self.with_calls(|calls, node| {
+            if !calls.has_events()
+                && node.ended.is_none()
+                && node.disk.check(node.clock.tick).is_ok()
+            {
+                calls.pump(node);
+            }
+            events = calls.take_events();
+        });
+        if !events.is_empty() {
+            self.drain.is_due = true;
+            return Some(Ready { events, ..Ready::default() });
+        }
+
+        let batch = self.next_batch(ahead);
+        let mut has_news = batch.is_some();
+        let mut ready = batch.unwrap_or_default();
+        self.with_calls(|calls, node| {
+            has_news |= calls.route(&mut ready.outputs, node);
+            // The last outputs have precise errors, so the calls end only after them.
+            if let Some(ended) = node.ended.as_ref().filter(|_| node.drain.outputs.is_empty()) {
+                calls.end(node, &ended.to_string());
+            }
+            ready.events = calls.take_events();
+        });
+        (has_news || !ready.events.is_empty()).then_some(ready)
+    }
+
+    fn next_batch(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
         if self.disk.is_token_dropped() {
             self.disk.forget_writes();
             self.end(Ended::TokenDropped);
@@ -102,7 +149,7 @@ impl Node {
             self.drain.budget = Budget::default();
             return None;
         }
-        Some(Ready { messages, write, outputs, garbage })
+        Some(Ready { messages, write, events: Vec::new(), outputs, garbage })
     }
 
     /// Moves the pending requests on: proposes them on the leader, and forwards them elsewhere.
@@ -156,7 +203,7 @@ impl Node {
     /// A list of events that several watches share is expanded into outputs for each watch, except
     /// under a host, which takes such lists itself.
     fn take_outputs(&mut self) -> Vec<Output> {
-        if self.is_hosted || !self.watches.sharing.has_queued() {
+        if self.hands_over_shared_events() || !self.watches.sharing.has_queued() {
             return mem::take(&mut self.drain.outputs);
         }
         // A stopped or quarantined node does not request another drain, so it must deliver all
@@ -164,6 +211,12 @@ impl Node {
         let budget =
             if self.is_stopped_or_quarantined() { None } else { Some(&mut self.drain.budget) };
         self.watches.sharing.unshare(&mut self.drain.outputs, budget)
+    }
+
+    /// Returns whether a host takes the shared lists of events. It must take all of them in order,
+    /// which it cannot if some belong to calls.
+    pub(in crate::node) fn hands_over_shared_events(&self) -> bool {
+        self.is_hosted && self.calls.is_none()
     }
 
     /// Confirms a write, and takes the messages that were waiting for it. Unlike

@@ -14,7 +14,9 @@ impl Node {
         let has_new_entry = last_index != self.clock.last_index;
         let has_work = last_index != self.consensus.applied_index()
             || self.pending.len() + self.reads.len() + self.disk.writes_in_flight() > 0
-            || !self.transfers.is_empty();
+            || !self.transfers.is_empty()
+            // The timers of calls are unknown to a host.
+            || self.calls.is_some();
         // A bootstrap has timers of its own, which Raft does not know. So has a quarantine, in
         // which a member replaces a state that has diverged from that of the others.
         let is_running = self.admission.takes_part_in_raft() && !self.is_stopped_or_quarantined();

@@ -316,6 +316,7 @@ impl Node {
             freshness: Freshness::new(&config),
             watches: Watches::default(),
             claims: Claims::default(),
+            calls: None,
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),
             elections: Default::default(),

@@ -15,15 +15,15 @@ use bytes::Bytes;
 use crate::{
     id::{Boot, NodeId, StoreId},
     item::put_delimited,
-    node::ReplayBacklog,
+    node::{Event, ReplayBacklog},
     request::Output,
     wire::{HardState, LogEntry, Pin},
 };
 
 /// A batch of work returned by a node.
 ///
-/// Process it in this order: send the messages, persist the write, [`confirm`] it, and deliver the
-/// outputs.
+/// Process it in this order: send the messages, persist the write, [`confirm`] it, and handle the
+/// events and outputs.
 ///
 /// A batch contains a write or outputs, never both, so that a response does not wait for the fsync
 /// of a later write.
@@ -31,13 +31,16 @@ use crate::{
 /// [`confirm`]: crate::node::Node::confirm
 #[derive(Debug, Default)]
 #[non_exhaustive]
-#[must_use = "a drained Ready that is dropped loses its outputs and poisons the node"]
+#[must_use = "a drained Ready that is dropped loses its events and poisons the node"]
 pub struct Ready {
     /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
     /// A write, and the token to return once it is durable.
     pub write: Option<(Write, Token)>,
-    /// Responses and watch events, in apply order.
+    /// The results of the node's [calls](crate::node::Node#calls), and their later changes.
+    pub events: Vec<Event>,
+    /// The responses to [requests](crate::node::Node::submit) and the events of their watches, in
+    /// apply order. An application that makes only calls can ignore these.
     pub outputs: Vec<Output>,
     /// Obsolete state that may be expensive to drop. Drop it on another thread.
     pub garbage: Garbage,

@@ -41,11 +41,14 @@ fn single(limits: Limits) -> Cluster {
     cluster
 }
 
-/// Ticks one member, and does not drain it.
-fn tick(cluster: &mut Cluster, at: NodeId) -> Result<(), Misuse> {
+/// Ticks one member, and does not drain it. Returns whether the tick has taken place.
+fn tick(cluster: &mut Cluster, at: NodeId) -> bool {
     cluster.now += TICK;
     let now = Now { mono: cluster.now, wall_ms: 0 };
-    cluster.node(at).tick(now)
+    let node = cluster.node(at);
+    let before = node.clock.tick;
+    node.tick(now).unwrap();
+    node.clock.tick > before
 }
 
 /// Returns how the leader sends entries to `peer`. Raft changes from `Replicate` to `Probe` when it
@@ -55,7 +58,7 @@ fn replication(node: &Node, peer: NodeId) -> Replication {
 }
 
 #[test]
-fn every_input_must_be_drained_before_the_next_tick() {
+fn a_tick_waits_until_every_input_is_drained() {
     type Input = fn(&mut Node, NodeId, WatchId);
     let (mut cluster, leader, peer) = elected();
     let watch = cluster.node(leader).watch(watch_all()).unwrap().id;
@@ -72,7 +75,10 @@ fn every_input_must_be_drained_before_the_next_tick() {
     for (name, input) in inputs {
         cluster.settle();
         input(cluster.node(leader), peer, watch);
-        assert_eq!(tick(&mut cluster, leader), Err(Misuse::NotDrained), "{name}");
+        let before = cluster.node(leader).clock.tick;
+        assert!(!tick(&mut cluster, leader), "{name}");
+        cluster.drain(leader);
+        assert_eq!(cluster.node(leader).clock.tick, before + 1, "{name}");
     }
 }
 
@@ -90,9 +96,9 @@ fn raft_gets_no_input_while_a_write_is_held_back() {
     assert_eq!(node.transfer_leader(peer), Err(Misuse::NotDrained.into()));
     node.unreachable(peer);
     assert_eq!(replication(node, peer), Replication::Replicate);
-    // Even without new input, the held write alone makes the node refuse the tick.
+    // Even without new input, the held write alone makes the tick wait.
     node.drain.is_due = false;
-    assert_eq!(tick(&mut cluster, leader), Err(Misuse::NotDrained));
+    assert!(!tick(&mut cluster, leader));
 
     cluster.drain(leader);
     cluster.node(leader).unreachable(peer);
@@ -145,7 +151,7 @@ fn a_stopped_node_ends_its_requests_and_ignores_or_refuses_all_input() {
     node.disconnected(leader);
     // In these three election timeouts, a running node would campaign.
     for _ in 0..30 {
-        assert_eq!(tick(&mut cluster, at), Ok(()));
+        assert!(!tick(&mut cluster, at));
     }
     assert!(cluster.node(at).ready().is_none());
     assert_eq!(cluster.node(at).status(), stopped);
@@ -156,7 +162,7 @@ fn a_transfer_fails_on_a_leader_that_has_just_stepped_down() {
     let (mut cluster, leader, peer) = elected();
     // No frame is delivered, so the leader loses its quorum.
     for _ in 0..100 {
-        tick(&mut cluster, leader).unwrap();
+        assert!(tick(&mut cluster, leader));
         if cluster.node(leader).consensus.leader().is_none() {
             break;
         }
@@ -200,7 +206,7 @@ fn the_time_allowed_for_a_transfer_follows_the_last_read_round() {
     cluster.drain(leader);
     // The round takes two ticks, and a transfer is allowed three such round trips.
     for _ in 0..2 {
-        tick(&mut cluster, leader).unwrap();
+        assert!(tick(&mut cluster, leader));
         cluster.drain(leader);
     }
     cluster.settle();
@@ -273,12 +279,12 @@ fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_n
     let _hung = cluster.node(id(1)).ready().unwrap().write.unwrap();
     for _ in 0..10 {
         while cluster.node(id(1)).ready().is_some() {}
-        tick(&mut cluster, id(1)).unwrap();
+        assert!(tick(&mut cluster, id(1)));
     }
     assert!(log.text().contains("a disk write has taken an election timeout"), "{}", log.text());
     // The wait counts from the first refused tick, so four of them make three intervals.
     for _ in 0..=3 {
-        assert_eq!(tick(&mut cluster, id(1)), Err(Misuse::WriteOut));
+        assert!(!tick(&mut cluster, id(1)));
     }
     assert_eq!(cluster.node(id(1)).blocked_error(), SubmitError::DiskHangs { waited: 3 * TICK });
 }

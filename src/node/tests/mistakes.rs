@@ -1,10 +1,7 @@
 //! Mistakes in a loop around a bare node are refused, named in `Status::mistakes`, or harmless.
 
 use super::*;
-use crate::{
-    op::Filter,
-    recipes::{Action, Input, Layout, Lock, State},
-};
+use crate::op::Filter;
 
 #[test]
 fn a_repeated_boot_nonce_is_refused() {
@@ -49,37 +46,6 @@ fn a_loop_that_only_sends_the_messages_of_ready_elects_a_leader() {
 }
 
 #[test]
-fn ticks_of_an_undrained_node_are_named_but_a_repeated_tick_is_not() {
-    let mut cluster = Cluster::elected(1);
-    let tick_after_input = |cluster: &mut Cluster| {
-        cluster.now += TICK;
-        let now = Now { mono: cluster.now, wall_ms: 0 };
-        cluster.submit(id(1), plain(create("/a")));
-        assert_eq!(cluster.node(id(1)).tick(now), Err(Misuse::NotDrained));
-        cluster.drain(id(1));
-    };
-    // A loop that drains the node and repeats the refused tick makes no mistake.
-    for _ in 0..5 {
-        tick_after_input(&mut cluster);
-        cluster.tick_all();
-    }
-    assert_eq!(cluster.node(id(1)).status().mistakes, []);
-    // A refused tick that is not repeated is a mistake, whether or not the next one is accepted.
-    for refuses_every_tick in [true, false] {
-        tick_after_input(&mut cluster);
-        if refuses_every_tick {
-            tick_after_input(&mut cluster)
-        } else {
-            cluster.run(1)
-        }
-        assert_eq!(cluster.node(id(1)).status().mistakes, [Mistake::TicksRefused]);
-        // A mistake is reported for 1,200 ticks.
-        cluster.run(1_201);
-        assert_eq!(cluster.node(id(1)).status().mistakes, []);
-    }
-}
-
-#[test]
 fn a_watch_that_waits_for_credit_is_named() {
     let mut cluster = Cluster::elected(1);
     let everything = Watch::of(Filter::Subtree(crate::Path::root()), 1);
@@ -112,60 +78,4 @@ fn replies_that_are_never_acknowledged_are_not_reported_as_overload() {
     // With both replies acknowledged, the third write is accepted. `submit` panics otherwise.
     let seq = Seq { session, epoch: 1, seq: 3, acked: 2 };
     cluster.submit(id(1), Request::SessionTxn { seq, txn: create("/b") });
-}
-
-/// The create times out during a partition, and is applied after the contender has given up.
-#[test]
-fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
-    let mut cluster = Cluster::elected(3);
-    let at = follower(&cluster);
-    cluster.write(at, create("/lock")).expect("written");
-    let session = cluster.open_session(at, 1, Duration::from_secs(120)).session;
-    let path: crate::Path = "/lock".parse().expect("valid");
-    let mut lock = Lock::new(Layout::Curator, path.clone());
-    let mut seq = 0;
-    // A minimal loop around the recipe: it feeds replies to the lock, and performs the lock's
-    // actions.
-    let mut run = |cluster: &mut Cluster, lock: &mut Lock, ticks| {
-        for _ in 0..ticks {
-            for output in std::mem::take(cluster.outputs.get_mut(&at).expect("started")) {
-                if let Output::Reply { zxid, result, .. } = output {
-                    let result = result.map(|it| it.expect("an outcome")).map_err(Into::into);
-                    lock.handle(Input::Replied { zxid, result });
-                }
-            }
-            let (view, zxid) = (cluster.node(at).view(), cluster.node(at).zxid());
-            match lock.action() {
-                Some(Action::Submit(txn)) => {
-                    seq += 1;
-                    cluster.submit_seq(at, session, seq, txn).expect("accepted");
-                }
-                Some(Action::List { path, .. }) => {
-                    let children = view.list(&List::of(path)).expect("it exists").children;
-                    let names = children.into_iter().map(|it| it.name).collect();
-                    // `false` says that no further page follows.
-                    lock.handle(Input::Listed { zxid, result: Ok((names, false)) });
-                }
-                Some(Action::Get { path, .. }) => {
-                    lock.handle(Input::Read { zxid, result: Ok(view.read(&path).ok()) });
-                }
-                _ => {}
-            }
-            cluster.run(1);
-        }
-    };
-    cluster.lose = Box::new(move |frame| frame.from == at || frame.to == at);
-    // The arguments are the contender's random id and the data of its znode.
-    lock.acquire([1; 16], Bytes::new());
-    run(&mut cluster, &mut lock, 2);
-    lock.release();
-    // This is more than two request timeouts of 200 ticks.
-    run(&mut cluster, &mut lock, 450);
-    cluster.lose = Box::new(|_| false);
-    run(&mut cluster, &mut lock, 100);
-
-    let (_, parent) = cluster.node(at).view().read(&path).expect("it exists");
-    // `cversion` counts the creations and deletions of children.
-    assert_eq!(parent.cversion, 2, "the contender's znode was created, and then deleted");
-    assert_eq!(lock.state(cluster.now), State::Idle);
 }

@@ -130,9 +130,7 @@ fn a_follower_shows_its_leader_that_it_is_alive_while_a_frame_of_that_leader_arr
     let (mut cluster, leader, followers) = elected(3);
     // The transport reports that a frame from the leader has begun to arrive.
     cluster.node(followers[0]).partial_frame(leader);
-    let now = Now { mono: cluster.now, wall_ms: 0 };
-    // The tick is refused because the node has a frame to send.
-    assert_eq!(cluster.node(followers[0]).tick(now), Err(Misuse::NotDrained));
+    assert!(cluster.node(followers[0]).needs_drain());
     cluster.drain(followers[0]);
     let (_, to, bytes) = cluster.network.pop_front().expect("it sends a frame");
     let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");

@@ -85,7 +85,9 @@ fn inputs_are_refused_while_a_barrier_is_out() {
     let (write, token) = barrier_out(&mut node, &mut disk);
     assert!(node.is_blocked());
     let now = Now { mono: Duration::from_secs(60), wall_ms: 0 };
-    assert_eq!(node.tick(now), Err(Misuse::WriteOut));
+    let ticks = node.clock.tick;
+    node.tick(now).unwrap();
+    assert_eq!(node.clock.tick, ticks);
     assert!(matches!(node.step(id(2), Bytes::new()), Err(StepError::Misuse(Misuse::WriteOut))));
     let request = plain(create("/b"));
     assert_eq!(node.submit(request.clone()), Err(SubmitError::Misuse(Misuse::WriteOut)));
@@ -251,7 +253,9 @@ fn a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     }
     assert!(cluster.nodes[&leader].is_blocked());
     let now = Now { mono: cluster.now + TICK * 11, wall_ms: 0 };
-    assert_eq!(cluster.node(leader).tick(now), Err(Misuse::WriteOut));
+    let ticks = cluster.node(leader).clock.tick;
+    cluster.node(leader).tick(now).unwrap();
+    assert_eq!(cluster.node(leader).clock.tick, ticks);
     assert!(cluster.node(leader).ready().is_none());
     cluster.disks.get_mut(&leader).expect("a disk").persist(&hung.0);
     cluster.node(leader).confirm_and_take(hung.1).expect("its own token");
@@ -261,17 +265,6 @@ fn a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     cluster.now += TICK * 10;
     cluster.run(3);
     assert!(cluster.exists(leader, "/a"));
-}
-
-#[test]
-fn a_node_that_is_not_drained_is_not_ticked() {
-    let (mut node, mut disk) = single();
-    lead(&mut node, &mut disk);
-    let now = Now { mono: Duration::from_secs(60), wall_ms: 0 };
-    node.tick(now).expect("drained");
-    assert_eq!(node.tick(now), Err(Misuse::NotDrained));
-    drain(&mut node, &mut disk);
-    node.tick(now).expect("drained");
 }
 
 #[test]

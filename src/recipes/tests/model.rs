@@ -90,16 +90,6 @@ impl Model {
         }
         match txn.ops().next().unwrap() {
             Op::Create { path, data, mode, .. } => self.create(session, path.as_str(), data, *mode),
-            Op::Set { path, data, .. } => {
-                let zxid = Zxid::new(self.zxid + 1);
-                let missing = OpError::NoNode { path: path.clone() };
-                let node = self.nodes.get_mut(path.as_str()).ok_or(missing)?;
-                (node.data, node.stat.mzxid) = (data.clone(), zxid);
-                let stat = node.stat;
-                self.zxid += 1;
-                self.commit(EventKind::DataChanged, path.as_str(), stat.czxid);
-                Ok(Outcome::Set { stat })
-            }
             Op::Delete { path, .. } => {
                 let missing = OpError::NoNode { path: path.clone() };
                 let node = self.nodes.remove(path.as_str()).ok_or(missing)?;
@@ -183,7 +173,7 @@ pub(super) struct Client {
     pub(super) inputs: VecDeque<Input>,
     /// The zxid that this client's member has applied, and up to which events are delivered.
     pub(super) events_seen: usize,
-    /// The error of the session's writes, from its end until the client learns of it.
+    /// The error of the session's writes, once it has ended.
     pub(super) over: Option<OpError>,
 }
 

@@ -14,20 +14,14 @@ use crate::{
     remote::{ClientMessage, ClientPayload, NO_VIEW},
     request::{
         Access, Attachment, Claim, ClaimStatus, Endpoint, OpenerKind, Read, ReadOp, Request,
-        SubmitError, Ticket, Watch, WatchId,
+        SessionEndpoint, SubmitError, Ticket, Watch, WatchId,
     },
     time::lease_deadline,
 };
 
-impl Endpoint for Link {
+impl SessionEndpoint for Link {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.submit_request(request)
-    }
-
-    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
-        // A link has a backlog only while it throttles a session, which means that it limits the
-        // rate of its requests after a refusal.
-        self.check_throttle(session)
     }
 
     fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {
@@ -50,6 +44,40 @@ impl Endpoint for Link {
 
     fn track_claim(&mut self, claim: Claim) -> Result<(WatchId, Option<ClaimStatus>), SubmitError> {
         Ok((self.begin_claim(claim)?, None))
+    }
+
+    fn credit(&mut self, watch: WatchId, events: u32) {
+        self.give_credit(watch, events);
+    }
+
+    fn unwatch(&mut self, watch: WatchId) {
+        self.end_watch(watch);
+    }
+
+    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
+        // The TTL is remembered, because each new member has to be asked for the short TTL again.
+        if let Some(state) = self.sessions.get_mut(&session) {
+            state.short_ttl = Some(ttl);
+        }
+        self.send_short_ttl(session);
+    }
+
+    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
+        // The key `None` stands for the session's own lease.
+        Some(self.sessions.get(&session)?.leases.get(&None)?.ttl())
+    }
+
+    fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
+        // The TTL is shortened by the drift, because the leader's clock may run faster.
+        lease_deadline(requested_at, ttl, self.options.max_drift_ppm)
+    }
+}
+
+impl Endpoint for Link {
+    fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
+        // A link has a backlog only while it throttles a session, which means that it limits the
+        // rate of its requests after a refusal.
+        self.check_throttle(session)
     }
 
     fn next_claim_update(&mut self) -> Option<(WatchId, ClaimStatus)> {
@@ -81,16 +109,8 @@ impl Endpoint for Link {
         true
     }
 
-    fn credit(&mut self, watch: WatchId, events: u32) {
-        self.give_credit(watch, events);
-    }
-
     fn progress(&mut self, watch: WatchId) {
         self.request_progress(watch);
-    }
-
-    fn unwatch(&mut self, watch: WatchId) {
-        self.end_watch(watch);
     }
 
     fn end_scan(&mut self, zxid: Zxid) {
@@ -99,19 +119,6 @@ impl Endpoint for Link {
         if self.is_up() {
             self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::EndScan(zxid)));
         }
-    }
-
-    fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
-        // The TTL is remembered, because each new member has to be asked for the short TTL again.
-        if let Some(state) = self.sessions.get_mut(&session) {
-            state.short_ttl = Some(ttl);
-        }
-        self.send_short_ttl(session);
-    }
-
-    fn session_ttl(&self, session: SessionId) -> Option<Duration> {
-        // The key `None` stands for the session's own lease.
-        Some(self.sessions.get(&session)?.leases.get(&None)?.ttl())
     }
 
     fn leave_session(&mut self, session: SessionId) {
@@ -140,10 +147,5 @@ impl Endpoint for Link {
         // With `false`, the dispatcher would load followers from the local tree. A link has no
         // tree, and looks for a member with a leader instead.
         true
-    }
-
-    fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
-        // The TTL is shortened by the drift, because the leader's clock may run faster.
-        lease_deadline(requested_at, ttl, self.options.max_drift_ppm)
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     id::{LeaseId, SessionId},
     mutant::Mutant,
     remote::{ClientMessage, ClientPayload},
-    request::{Endpoint as _, Output, Request, SubmitError, Ticket},
+    request::{Output, Request, SessionEndpoint as _, SubmitError, Ticket},
 };
 
 /// The renewal state of a session, or of one of its additional leases.

@@ -15,8 +15,8 @@ use crate::{
     op::{Identities, OpError},
     remote::{ClientMessage, ClientPayload},
     request::{
-        Attachment, Detach, Endpoint as _, Output, Request, RequestError, SubmitError, Ticket,
-        WatchEnd, WatchId,
+        Attachment, Detach, Output, Request, RequestError, SessionEndpoint as _, SubmitError,
+        Ticket, WatchEnd, WatchId,
         epoch::{first_epoch_of, holder, last_epoch_of},
     },
 };

@@ -36,7 +36,7 @@ use crate::{
     },
     request::{
         AdminRequest, Attachment, Caller, Consistency, Detach, Endpoint as _, Output, Read, ReadOp,
-        Request, Seq, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+        Request, Seq, SessionEndpoint as _, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::ClaimRequest;
 use crate::{
     client::{Completion, Error, state::followed::Scope},
-    recipes::layout::{ContenderRole, sequence},
+    recipes::layout::{ContenderRole, first_in_queue},
     service::{
         Candidate, Followed, JobOutput, Service, Term, WhileHeld,
         job::{JobCall, Kind},
@@ -226,6 +226,5 @@ impl Service {
 
 /// Returns the data of the candidate with the lowest sequence number.
 fn leader_value(znodes: &Znodes) -> Option<Bytes> {
-    let candidates = znodes.iter().filter_map(|(path, data)| Some((sequence(path.name())?, data)));
-    candidates.min().map(|(_, data)| data.clone())
+    first_in_queue(znodes.iter().map(|(path, data)| (path.name(), data))).cloned()
 }

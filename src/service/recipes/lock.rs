@@ -1,5 +1,5 @@
 //! The fair lock and the read-write lock, and the options that all locks share. The host runs their
-//! protocol (`crate::node::recipes`), which also serves elections.
+//! protocol (`crate::recipes`), which also serves elections.
 
 use std::{fmt, time::Duration};
 

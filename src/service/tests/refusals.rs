@@ -10,9 +10,9 @@ use crate::{
     client::{Client, Error},
     config::Config,
     id::{ClusterId, LeaseId, SessionId, Zxid},
-    op::{Identities, LimitName, List, OpError, Rights},
+    op::{Identities, LimitName, List},
     path::Path,
-    recipes::{Action, Failure, Input, Layout, Lock, State},
+    recipes::State,
     release::Release,
     request::{Consistency, MembershipError, Misuse, SubmitError},
     service::Service,
@@ -223,20 +223,6 @@ fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() 
     world.run(Duration::from_secs(6));
     assert_eq!(contenders(&mut world), 1);
     assert!(matches!(guard.state(), State::Held { .. }));
-}
-
-/// A bare recipe is the sans-IO state machine, without a host or a service.
-#[test]
-fn a_bare_recipe_fails_on_a_reserved_path() {
-    let mut lock = Lock::new(Layout::Curator, path("/quorate/stopping"));
-    // The arguments are random bytes for the name of the contender's znode, and its data.
-    lock.acquire([7; 16], "".into());
-    assert!(matches!(lock.action(), Some(Action::Submit(_))));
-    let failure = Failure::from(SubmitError::Reserved { path: "/quorate/stopping/".into() });
-    lock.handle(Input::Replied { zxid: Zxid::ZERO, result: Err(failure) });
-    // A recipe can report only an `OpError`, so the refusal becomes a denied creation.
-    let denied = OpError::NoAuth { path: path("/quorate/stopping"), right: Rights::CREATE };
-    assert_eq!(lock.state(Duration::ZERO), State::Failed(denied));
 }
 
 /// The duration of the refusals, in steps. It covers the tick of a remote client's recipes, and

@@ -37,6 +37,7 @@ use crate::{
     },
     mutant::Mutant,
     op::Txn,
+    session::write_order::QUEUED_MAX,
     task::WakeOnDrop,
 };
 
@@ -234,7 +235,3 @@ impl Wake for Inner {
         self.wake_writes();
     }
 }
-
-/// The most unresolved writes of one service, and the most reads that wait for them. It bounds the
-/// memory of a caller that keeps making calls during an outage.
-const QUEUED_MAX: usize = 1 << 17;

@@ -4,12 +4,10 @@ use std::{sync::Arc, task::Waker};
 
 use super::{WritePlan, WritePosition};
 use crate::{
-    client::{
-        Error, Written, completion::Promise, ownership::without_fence, state::session::SessionCell,
-    },
+    client::{Error, Written, completion::Promise, state::session::SessionCell},
     op::Txn,
-    request::SubmitError,
     service::Term,
+    session::{write_order::OrderedWrite, written::without_fence},
 };
 
 /// A write in the queue, until its caller has a result.
@@ -18,14 +16,9 @@ pub(super) struct ServiceWrite {
     /// The step that the next attempt sends. Some writes take several transactions, such as one for
     /// each missing parent.
     pub(super) plan: WritePlan,
-    /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
-    /// this is set.
-    pub(super) is_in_flight: bool,
     /// The cell in which the host stores the write's position. The caller shares it, so that a
     /// withdrawal can name this write. `None` if the write cannot be withdrawn.
     pub(super) position: Option<Arc<WritePosition>>,
-    /// Whether the caller has withdrawn the write, which must then not be sent again.
-    pub(super) is_withdrawn: bool,
     /// Whether the fence was added as the first operation, rather than as a guard. That is
     /// necessary in a transaction with an `or_else` branch, where a failed guard would only select
     /// that branch.
@@ -51,15 +44,7 @@ pub(in crate::service) enum WriteOrigin {
 
 impl ServiceWrite {
     pub(super) fn new(origin: WriteOrigin, plan: WritePlan, promise: Promise<Written>) -> Self {
-        Self {
-            origin,
-            plan,
-            is_in_flight: false,
-            position: None,
-            is_withdrawn: false,
-            has_fence_op: false,
-            promise,
-        }
+        Self { origin, plan, position: None, has_fence_op: false, promise }
     }
 
     pub(super) fn term(&self) -> Option<&Term> {
@@ -69,25 +54,13 @@ impl ServiceWrite {
         }
     }
 
-    /// Marks the write as in flight, and returns the transaction to send.
-    pub(super) fn begin_attempt(&mut self) -> Txn {
-        self.is_in_flight = true;
+    /// Returns the transaction to send.
+    pub(super) fn next_txn(&mut self) -> Txn {
         let txn = self.plan.txn();
         let Some(term) = self.term() else { return txn };
         let (txn, has_fence_op) = txn.fenced(term.fence());
         self.has_fence_op = has_fence_op;
         txn
-    }
-
-    /// Returns whether `error` proves that the attempt had no effect, and a later one may succeed.
-    pub(super) fn can_retry(&self, error: &Error) -> bool {
-        // Only a write that is bound to no particular session can continue in the next one.
-        if error.is_session_lost() {
-            return matches!(self.origin, WriteOrigin::Service);
-        }
-        // A full disk is not retried. Later writes wait behind a retry, and they may be the deletes
-        // that free the space.
-        error.is_retryable() && *error != Error::Submit(SubmitError::DiskFull)
     }
 
     /// Gives the caller its result. The caller's waker is only added to `wakers`, because it must
@@ -102,5 +75,19 @@ impl ServiceWrite {
             result = result.map_err(|error| term.convert_write_error(error));
         }
         self.promise.fill_quietly(result, wakers);
+    }
+}
+
+impl OrderedWrite for Box<ServiceWrite> {
+    fn outlives_session(&self) -> bool {
+        matches!(self.origin, WriteOrigin::Service)
+    }
+
+    fn is_multi_step(&self) -> bool {
+        self.plan.is_multi_step()
+    }
+
+    fn advance(&mut self, result: &Result<Written, Error>) -> bool {
+        self.plan.advance(result)
     }
 }

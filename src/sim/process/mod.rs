@@ -151,7 +151,14 @@ impl Machine {
             life: self.lives,
             now: self.clock.show(now).mono,
             rng: &mut up.rng,
+            #[cfg(quorate_dev)]
+            host: up.host.as_mut().map(|running| &mut running.host),
         });
+        // A call on the node itself does not wake its host.
+        #[cfg(quorate_dev)]
+        if up.node().is_some_and(Node::has_new_calls) {
+            up.turn_by(now + HOP);
+        }
         up.wake(now);
     }
 

@@ -1,8 +1,7 @@
-//! Hosts and recipes that the application drives never report two holders.
+//! Hosts that the application drives never report two holders.
 //!
-//! The tests cover three ways in which a holder could miss the end of its lease: a loop whose clock
-//! has another origin than the host's, a sans-IO recipe that is reused in a new session, and a
-//! process that is paused in the middle of its job.
+//! The tests cover two ways in which a holder could miss the end of its lease: a loop whose clock
+//! has another origin than the host's, and a process that is paused in the middle of its job.
 
 use std::{
     future::poll_fn,
@@ -17,16 +16,14 @@ use std::{
 
 use futures_util::FutureExt;
 use quorate::{
-    ClusterId, Config, Consistency, NodeId, Now, Service, Zxid,
-    client::{Client, Session},
+    ClusterId, Config, NodeId, Now, Service,
+    client::Client,
     driver::{Host, Inbox, MemoryNetwork, SystemClock},
-    node::recipes::{Action, Election, Failure, Input, Lock},
-    service::{Layout, State, Term},
-    tree::List,
+    service::Term,
 };
 use tempfile::TempDir;
 
-use super::fixture::{Access, SECOND, Sim, concurrently, hosts, path, wait_until};
+use super::fixture::{SECOND, concurrently, hosts, wait_until};
 
 /// Three hosts that are turned with a clock that is `offset` ahead of their own.
 struct TurnedHosts {
@@ -111,98 +108,6 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
         assert!(next.term().is_held());
         assert!(!guard.term().is_held(), "two holders");
     });
-}
-
-/// The two sans-IO recipes, behind one interface.
-#[derive(Debug)]
-enum Recipe {
-    Lock(Lock),
-    Election(Election),
-}
-
-impl Recipe {
-    /// Joins the queue. `id` makes the name of the znode unique to this attempt.
-    fn contend(&mut self, id: [u8; 16]) {
-        match self {
-            Self::Lock(lock) => lock.acquire(id, "".into()),
-            Self::Election(election) => election.campaign(id, "".into()),
-        }
-    }
-
-    fn handle(&mut self, input: Input) {
-        match self {
-            Self::Lock(lock) => lock.handle(input),
-            Self::Election(election) => election.handle(input),
-        }
-    }
-
-    fn action(&mut self) -> Option<Action> {
-        match self {
-            Self::Lock(lock) => lock.action(),
-            Self::Election(election) => election.action(),
-        }
-    }
-
-    fn is_held(&self, now: Duration) -> bool {
-        let state = match self {
-            Self::Lock(lock) => lock.state(now),
-            Self::Election(election) => election.state(now),
-        };
-        matches!(state, State::Held { .. })
-    }
-
-    /// Carries out all pending actions in `session`. An uncontended recipe needs no watches.
-    fn drain(&mut self, sim: &mut Sim, session: &Session) {
-        let mut zxid = Zxid::ZERO;
-        while let Some(action) = self.action() {
-            match action {
-                Action::Submit(txn) => {
-                    let result = sim.wait(session.txn(txn));
-                    zxid = sim.cluster.view(sim.local).unwrap().zxid();
-                    let result = result
-                        .map(|written| written.outcome)
-                        .map_err(|error| Failure::Op(error.op().unwrap().clone()));
-                    self.handle(Input::Replied { zxid, result });
-                }
-                Action::List { path, .. } => {
-                    let page = sim.wait(session.list(List::of(path), Consistency::Linearizable));
-                    let names = page.unwrap().children.into_iter().map(|child| child.name);
-                    // `false` says that no further page follows.
-                    self.handle(Input::Listed { zxid, result: Ok((names.collect(), false)) });
-                }
-                _ => assert!(!action.has_answer(), "{action:?}"),
-            }
-        }
-    }
-}
-
-#[test]
-fn a_reused_recipe_forgets_the_deadline_of_its_previous_session() {
-    let mut sim = Sim::new(Access::Member);
-    let client = sim.cluster.client(sim.local).unwrap();
-    let recipes = [
-        Recipe::Lock(Lock::new(Layout::Kazoo, path("/lock"))),
-        Recipe::Election(Election::new(Layout::Curator, path("/leader"))),
-    ];
-    for mut recipe in recipes {
-        let long = sim.wait(client.open_session(600 * SECOND)).unwrap();
-        recipe.handle(Input::Renewed(long.until()));
-        recipe.contend([1; 16]);
-        recipe.drain(&mut sim, &long);
-        assert!(recipe.is_held(client.now()));
-        sim.wait(long.close()).unwrap();
-        // The session has ended, and has not moved to another member. Its deadline is still almost
-        // ten minutes away.
-        recipe.handle(Input::SessionOver { moved: false });
-
-        let short = sim.wait(client.open_session(3 * SECOND)).unwrap();
-        recipe.contend([2; 16]);
-        recipe.drain(&mut sim, &short);
-        assert!(!recipe.is_held(client.now()), "held without a renewal: {recipe:?}");
-        recipe.handle(Input::Renewed(short.until()));
-        assert!(recipe.is_held(client.now()));
-        assert!(!recipe.is_held(short.until() + SECOND), "held after the lease: {recipe:?}");
-    }
 }
 
 /// A process that can be paused, as by `SIGSTOP`. Its member is then not turned, and its job stops

@@ -19,6 +19,7 @@ use crate::{
     client::SessionKey,
     id::{LeaseId, NodeId, SessionId, Zxid},
     namespace::View,
+    node::CallId,
     op::{List, Stat},
     path::Path,
     sim::{
@@ -29,6 +30,7 @@ use crate::{
             check_votes,
         },
     },
+    time::Now,
 };
 
 use super::{
@@ -62,6 +64,8 @@ pub(super) struct Journal {
     /// The sessions that a workload opens and then never renews. For the check of orphans, each is
     /// recorded with the end of its TTL on the replicated clock.
     pub(super) abandoned: Leases,
+    /// The latest call for a lease on each machine's node.
+    pub(super) lease_calls: BTreeMap<NodeId, CallId>,
     /// Newly abandoned sessions, with their TTLs.
     pub(super) newly_abandoned: Vec<(LeaseId, Duration)>,
     /// Abandoned sessions whose TTL the check has not started yet, each with the leader's last log
@@ -133,6 +137,10 @@ struct LockJournal {
     contenders: Vec<Weak<RefCell<Contender>>>,
     /// The holders at the last check, each with its index in `contenders` and its token.
     held: Vec<(usize, Zxid)>,
+    /// The latest call for this lock on each machine's node.
+    calls: BTreeMap<NodeId, CallId>,
+    /// The holders among those at the last check.
+    held_by_calls: Vec<(NodeId, Zxid)>,
 }
 
 impl Journal {
@@ -146,6 +154,7 @@ impl Journal {
             watches: Watches::new(),
             leases: Leases::new(),
             abandoned: Leases::new(),
+            lease_calls: BTreeMap::new(),
             newly_abandoned: Vec::new(),
             abandoned_at_index: Vec::new(),
             transactions: Transactions::new(),
@@ -207,6 +216,11 @@ impl Journal {
         lock.contenders.push(Rc::downgrade(contender));
     }
 
+    /// Records the call with which the node of `machine` contends for the lock at `path`.
+    pub(super) fn add_call(&mut self, path: &'static str, machine: NodeId, call: CallId) {
+        self.contenders.entry(path).or_default().calls.insert(machine, call);
+    }
+
     /// Records a violation that a worker has found. Only the first one is kept.
     pub(super) fn broken(&mut self, check: &'static str, why: impl Into<String>) {
         self.wrong.get_or_insert((check, why.into()));
@@ -243,7 +257,7 @@ impl Journal {
         }
         if std::mem::take(&mut self.contested) {
             for lock in self.contenders.values_mut() {
-                lock.observe().map_err(|why| ("locks", why))?;
+                lock.observe(cluster).map_err(|why| ("locks", why))?;
             }
         }
         if cluster.now() < self.next_check {
@@ -276,6 +290,17 @@ impl Journal {
         // A remote client may have a promise from a member that died before the others applied it.
         // A lease that this view has not reached has therefore not expired.
         let lives = |id| !view.has_begun(id) || view.lease(id).is_some();
+        for (&machine, &call) in &self.lease_calls {
+            let now =
+                Now { mono: cluster.clock(machine).map_or(Duration::MAX, |it| it.1), wall_ms: 0 };
+            let held = cluster.node(machine).and_then(|node| node.held_lease(call, now));
+            if let Some(lease) = held.filter(|lease| !lives(*lease)) {
+                return Err((
+                    "leases",
+                    format!("the node of {machine} holds the ended lease {lease}"),
+                ));
+            }
+        }
         [&self.leases, &self.abandoned].into_iter().try_for_each(|leases| {
             let early = leases.check(lives, |node| cluster.clock(node));
             early.map_err(|why| ("leases", why))
@@ -411,20 +436,30 @@ impl Journal {
 
 impl LockJournal {
     /// Checks the holders of the lock at this instant.
-    fn observe(&mut self) -> Result<(), String> {
+    fn observe(&mut self, cluster: &Cluster) -> Result<(), String> {
         let held = |contender: &Weak<RefCell<Contender>>| contender.upgrade()?.borrow().held();
         let all = self.contenders.iter().enumerate();
         let holders = all.filter_map(|(at, contender)| Some((at, held(contender)?)));
-        if holders.clone().eq(self.held.iter().copied()) {
+        let calls = self.calls.iter().filter_map(|(&machine, &call)| {
+            let now = Now { mono: cluster.clock(machine)?.1, wall_ms: 0 };
+            Some((machine, cluster.node(machine)?.held(call, now)?.token()))
+        });
+        if holders.clone().eq(self.held.iter().copied())
+            && calls.clone().eq(self.held_by_calls.iter().copied())
+        {
             return Ok(());
         }
         self.held = holders.collect();
+        self.held_by_calls = calls.collect();
         // The checker forgets the previous holders, and is then told the current ones.
         self.locks.nobody();
         for (at, token) in &self.held {
             if let Some(contender) = self.contenders[*at].upgrade() {
                 self.locks.holds(&contender.borrow().name, *token)?;
             }
+        }
+        for (machine, token) in &self.held_by_calls {
+            self.locks.holds(&format!("the node of {machine}"), *token)?;
         }
         Ok(())
     }

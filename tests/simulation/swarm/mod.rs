@@ -20,6 +20,7 @@ mod isolation;
 mod journal;
 mod limits;
 mod moving_client;
+mod node_calls;
 mod obstacles;
 mod progress;
 mod queue;
@@ -95,6 +96,8 @@ pub struct Swarm {
     pub workers: Option<bool>,
     /// Whether each process also has a ZooKeeper client. `None` enables this in one run of three.
     pub zookeeper: Option<bool>,
+    /// Whether each process also makes calls on its node. `None` enables this in one run of four.
+    pub node_calls: Option<bool>,
     /// Whether the transport carries at most 256 bytes per message, so that many frames are split.
     /// `None` enables this in one run of eight.
     pub small_messages: Option<bool>,
@@ -119,6 +122,7 @@ impl Default for Swarm {
             outside: None,
             workers: None,
             zookeeper: None,
+            node_calls: None,
             small_messages: None,
             harsh_world: false,
             checks_progress: false,
@@ -289,6 +293,9 @@ impl Swarm {
         let sockets = self.zookeeper.unwrap_or(rng.chance(333_000)).then(Sockets::default);
         let streams = sockets.clone().map(|sockets| Streams::new(sockets, Rng::new(rng.next())));
         let options = services.options();
+        // A host whose node has calls never defers a tick, so most runs go without them.
+        let has_node_calls =
+            self.node_calls.unwrap_or(Rng::stream(plan.seed(), NODE_CALLS).chance(250_000));
         // The time before the first fault, with a generous allowance for the latency of the
         // bootstrap.
         let grace = FOUNDING + journal.borrow().bounds.sum(0, 10, 10);
@@ -315,7 +322,7 @@ impl Swarm {
                 limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
             })
             .polled_application(move |node| Workloads {
-                core: Worker::new(node, Rc::clone(&worker_journal)),
+                core: Worker::new(node, Rc::clone(&worker_journal), has_node_calls),
                 service: applications.application(node),
                 probe: probes.borrow_mut().probe(node),
                 zookeeper: sockets
@@ -417,6 +424,7 @@ const EVEN: u64 = 0x59 << 32;
 const WAYS: u64 = 0x5a << 32;
 const THROUGHPUT: u64 = 0x5b << 32;
 const IDLE: u64 = 0x5f << 32;
+const NODE_CALLS: u64 = 0x61 << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 /// One of this many runs requests progress notifications.

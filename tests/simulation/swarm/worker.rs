@@ -46,6 +46,7 @@ use super::{
     expiry::{ExpiryWorkload, LEASED},
     journal::{Journal, QUEUE, watch_of},
     moving_client::MovingClient,
+    node_calls::NodeCalls,
     queue::Queue,
     scans::ScanWorkload,
     subtrees::{QUOTA_ROOT, Subtrees},
@@ -92,6 +93,7 @@ pub(super) struct Worker {
     /// Leases and expiring znodes.
     expiry: ExpiryWorkload,
     subtrees: Subtrees,
+    node_calls: Option<NodeCalls>,
     scans: ScanWorkload,
     /// Views requested after an event, each with the minimum zxid that it must reflect.
     views: Vec<(Zxid, Completion<View>)>,
@@ -111,7 +113,7 @@ enum Watching {
 }
 
 impl Worker {
-    pub(super) fn new(node: NodeId, journal: Rc<RefCell<Journal>>) -> Self {
+    pub(super) fn new(node: NodeId, journal: Rc<RefCell<Journal>>, has_node_calls: bool) -> Self {
         Self {
             node,
             name: watch_of(node),
@@ -135,6 +137,7 @@ impl Worker {
             abandoned: AbandonedSessions::default(),
             expiry: ExpiryWorkload::default(),
             subtrees: Subtrees::default(),
+            node_calls: has_node_calls.then(NodeCalls::default),
             scans: ScanWorkload::default(),
             views: Vec::new(),
             own_watch: None,
@@ -439,7 +442,9 @@ impl Worker {
             () if self.abandoned.is_waiting() => Some("a session to abandon"),
             () if matches!(self.own_watch, Some(Err(_))) => Some("a watch of its session"),
             () if !matches!(self.watch, Watching::On(..)) => Some("a watch"),
-            () => contenders.find_map(|(_, contender)| contender.borrow().awaited()),
+            () => contenders
+                .find_map(|(_, contender)| contender.borrow().awaited())
+                .or_else(|| self.node_calls.as_ref()?.awaited()),
         }
     }
 
@@ -467,6 +472,9 @@ impl Worker {
         if let Err(why) = scanned {
             self.journal.borrow_mut().broken("scans", why);
         }
+        if let Some(calls) = &mut self.node_calls {
+            calls.poll(&mut self.journal.borrow_mut(), at);
+        }
         let over = self.journal.borrow().over;
         for (resource, contender) in &self.contenders {
             let mut contender = contender.borrow_mut();
@@ -491,7 +499,7 @@ impl Worker {
 
 /// Converts a response into a result of the model, or `None` if the request had no effect and
 /// observed nothing.
-fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
+pub(super) fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
     match answer {
         Ok(seen) => Some(seen),
         Err(error) if error.outcome_unknown() => Some(Seen::Unknown),
@@ -506,7 +514,7 @@ fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
 
 /// The lock and the election for which all workers contend. Their holders make fenced writes to
 /// `written`.
-const RESOURCES: [Resource; 2] = [
+pub(super) const RESOURCES: [Resource; 2] = [
     Resource { path: "/lock", written: "/by-holder", election: false },
     Resource { path: "/election", written: "/by-leader", election: true },
 ];

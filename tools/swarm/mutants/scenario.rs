@@ -76,6 +76,8 @@ pub(super) enum Setup {
     FullDisks,
     /// A ZooKeeper client leaves a paused server that has its handshake.
     ZooKeeper,
+    /// Each process also makes calls on its node.
+    NodeCalls,
     /// Members lose power just after they have voted.
     PowerLosses,
     /// Holders are paused, often soon after they have opened their sessions.
@@ -105,6 +107,7 @@ impl Scenario {
             Mutant::TrustsAnyLeader | Mutant::ClaimsOnSlowDisk | Mutant::LoserWrites => {
                 return Self::AnchorSwarm;
             }
+            Mutant::CallHeldPastLease | Mutant::CallOvertakes => Setup::NodeCalls,
             Mutant::HalfMayStop => Setup::EvenVoters,
             Mutant::VoteBeforeSync => Setup::PowerLosses,
             Mutant::ShortensDeadline => Setup::Pauses,
@@ -248,7 +251,12 @@ impl Setup {
         swarm.harsh_world = matches!(self, Self::Harsh | Self::HarshAndCalm);
         swarm.checks_progress = !matches!(
             self,
-            Self::Ideal | Self::FullDisks | Self::ZooKeeper | Self::PowerLosses | Self::Pauses
+            Self::Ideal
+                | Self::FullDisks
+                | Self::ZooKeeper
+                | Self::NodeCalls
+                | Self::PowerLosses
+                | Self::Pauses
         );
         match self {
             Self::Ideal | Self::Progress | Self::Harsh => {}
@@ -277,6 +285,7 @@ impl Setup {
                 swarm.nodes = Some(4);
                 swarm.faults = Faults::none();
             }
+            Self::NodeCalls => swarm.node_calls = Some(true),
             Self::ZooKeeper => {
                 swarm.zookeeper = Some(true);
                 let pauses = Faults::none().every(FaultKind::Pause, Duration::from_secs(3));

@@ -47,7 +47,7 @@ use crate::{
     },
     request::{
         Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
-        RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+        RequestError, SessionEndpoint, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 
@@ -619,9 +619,9 @@ impl RemoteClient {
                 // because a service needs one to delete anything: `reopen_session` is `submit`
                 // without that check.
                 let ticket = if node.others_have_room() {
-                    Endpoint::submit(node, request)?
+                    SessionEndpoint::submit(node, request)?
                 } else {
-                    Endpoint::reopen_session(node, request)?
+                    SessionEndpoint::reopen_session(node, request)?
                 };
                 self.openings.insert(number, secret);
                 return Ok(Some(ticket));
@@ -651,13 +651,13 @@ impl RemoteClient {
             request if self.may_administer() => request,
             _ => return Err(SubmitRejection::NotSuperuser),
         };
-        Ok(Some(Endpoint::submit(node, request)?))
+        Ok(Some(SessionEndpoint::submit(node, request)?))
     }
 
     /// Submits a read with the client's identities, or in one of its sessions.
     fn read(&self, read: Read, node: &mut Node) -> Result<Ticket, SubmitError> {
         let caller = self.caller(&read.caller)?;
-        Endpoint::read(node, Read { caller, ..read })
+        SessionEndpoint::read(node, Read { caller, ..read })
     }
 
     /// Submits a keep-alive, and remembers its number until a renewal confirms it.
@@ -677,7 +677,7 @@ impl RemoteClient {
             None => attached.ttl,
             Some(lease) => node.lease_ttl(lease).ok_or(SubmitError::NoLease { session, lease })?,
         };
-        Endpoint::submit(node, request)?;
+        SessionEndpoint::submit(node, request)?;
 
         if attached.renewals.len() >= RENEWALS_MAX {
             attached.prune_renewals(lease, node);

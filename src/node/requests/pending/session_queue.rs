@@ -265,7 +265,6 @@ impl SessionQueue {
     }
 
     /// Exempts the newest command from the request timeout, if it has this ticket.
-    #[cfg(feature = "driver")]
     pub(super) fn disable_timeout(&mut self, ticket: Ticket) {
         if let Some(newest) = self.pending.back_mut() {
             if newest.ticket == Some(ticket) {

@@ -14,7 +14,7 @@ use crate::{
     op::{Acl, CreateMode, Grant, Principal, Rights},
     recipes::{State, contender::OwnZnode},
     remote::{ServerMessage, ServerPayload},
-    request::{Claim, ClaimStatus, Endpoint as _, Request},
+    request::{Claim, ClaimStatus, Request, SessionEndpoint as _},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

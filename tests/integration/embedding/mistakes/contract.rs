@@ -5,7 +5,7 @@
 
 use quorate::{
     Now, Path,
-    node::{Misuse, Node, Request, StepError, Token},
+    node::{Misuse, Node, Output, Request, StepError, Token},
     status::{Ended, Mistake},
     tree::{Filter, Identities, Watch},
 };
@@ -28,20 +28,21 @@ fn first_token(node: &mut Node) -> Token {
     std::iter::from_fn(|| node.ready()).find_map(|ready| ready.write).unwrap().1
 }
 
-/// Mistake: ticks without draining
+/// Mistake: ticks before it drains
 #[test]
-fn a_tick_of_an_undrained_node_is_refused_and_reported() {
+fn a_loop_whose_every_tick_follows_an_input_keeps_its_time() {
     let mut nodes = Nodes::ready(1);
-    // A refused tick is a mistake only if it is not repeated within half a tick interval, so the
-    // report needs more than one round.
-    for _ in 0..3 {
+    let session = nodes.open_session(0, 40 * TICK).session;
+    for _ in 0..60 {
         nodes.now += TICK;
         let now = Now { mono: nodes.now, wall_ms: 0 };
         nodes.node(0).submit(write("/a")).unwrap();
-        assert_eq!(nodes.node(0).tick(now), Err(Misuse::NotDrained));
+        nodes.node(0).tick(now).unwrap();
         nodes.drain(0);
     }
-    assert_eq!(nodes.node(0).status().mistakes, [Mistake::TicksRefused]);
+    let has_expired = |output: &Output| matches!(output, Output::Detached { session: ended, .. } if *ended == session);
+    assert!(nodes.members[0].outputs.iter().any(has_expired));
+    assert_eq!(nodes.node(0).status().mistakes, []);
 }
 
 /// Mistake: feeds a blocked node
@@ -52,7 +53,6 @@ fn a_blocked_node_refuses_input() {
     let _token = first_token(node);
     assert_eq!(node.step(id(1), "any".into()), Err(StepError::Misuse(Misuse::WriteOut)));
     assert_eq!(node.submit(write("/a")), Err(Misuse::WriteOut.into()));
-    assert_eq!(node.tick(Now { mono: TICK, wall_ms: 0 }), Err(Misuse::WriteOut));
 }
 
 /// Mistake: confirms another node's write

@@ -6,13 +6,10 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{ArmedWatch, Machine, Runners, contention::Contention};
 use crate::{
     cost::{self, Unit},
-    dispatch::{
-        ids::RequestKind,
-        routes::{Routes, Waiter},
-    },
     op::Identities,
     recipes::Input,
-    request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
+    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome, SessionEndpoint, WatchId},
+    session::routes::{RequestKind, RunnerRoutes},
 };
 
 /// The progress of the periodic pass over all runners that need a check. One pass can take several
@@ -47,9 +44,13 @@ impl Sweep {
 
 impl Runners {
     /// Starts or continues a sweep, with a bounded number of requests.
-    pub(super) fn sweep(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        if self.sweep.cursor.is_none() && routes.now >= self.sweep.next_start {
-            self.sweep.next_start = routes.now.saturating_add(INTERVAL);
+    pub(super) fn sweep(
+        &mut self,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) {
+        if self.sweep.cursor.is_none() && routes.now() >= self.sweep.next_start {
+            self.sweep.next_start = routes.now().saturating_add(INTERVAL);
             self.sweep.cursor = Some(0);
         }
         let Some(first) = self.sweep.cursor.take() else { return };
@@ -119,8 +120,8 @@ fn check_predecessor(
     id: u64,
     contention: &mut Contention,
     watches: &[ArmedWatch],
-    endpoint: &mut dyn Endpoint,
-    routes: &mut Routes,
+    endpoint: &mut dyn SessionEndpoint,
+    routes: &mut dyn RunnerRoutes,
 ) -> bool {
     let Some(predecessor) = contention.contender.predecessor() else { return false };
     let Some(watch) = watches.iter().find(|watch| watch.filter == *predecessor) else {
@@ -135,7 +136,7 @@ fn check_predecessor(
         return false;
     }
 
-    read_watched(id, watch, contention.session.client().identities(), endpoint, routes);
+    read_watched(id, watch, &contention.identities, endpoint, routes);
     true
 }
 
@@ -144,8 +145,8 @@ fn read_watched(
     id: u64,
     watch: &ArmedWatch,
     identities: &Identities,
-    endpoint: &mut dyn Endpoint,
-    routes: &mut Routes,
+    endpoint: &mut dyn SessionEndpoint,
+    routes: &mut dyn RunnerRoutes,
 ) {
     let read = Read {
         caller: Caller::Plain(identities.clone()),
@@ -154,7 +155,7 @@ fn read_watched(
     };
     // If this is refused, the next sweep asks again.
     if let Ok(ticket) = endpoint.read(read) {
-        routes.expect(ticket, None, Waiter::Runner(id, RequestKind::Exists(watch.id)));
+        routes.expect_read(ticket, id, RequestKind::Exists(watch.id));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The error type of all handles.
+//! The error type of all handles, and of a node's calls.
 //!
 //! The *inbox* that `Error::Full` names is the mailbox of calls. It is unrelated to `Host::inbox`,
 //! which takes the messages of other members.
@@ -14,7 +14,7 @@ use crate::{
     request::{Detach, Disposition, RequestError, SubmitError, Unknown, WatchEnd},
 };
 
-/// The error of a call through any handle.
+/// The error of a call through any handle, or on a [`Node`](crate::node::Node).
 ///
 /// [`is_transient`](Self::is_transient) reports whether the cause is temporary, and
 /// [`outcome_unknown`](Self::outcome_unknown) whether the request may have been applied.

@@ -1,4 +1,4 @@
-//! The storage of a host: the write-ahead log, a store of the application, or none.
+//! The storage of a node or a host: the write-ahead log, a store of the application, or none.
 //!
 //! [`Storage`] names the place, and [`Log`] is the open storage.
 
@@ -11,14 +11,14 @@ use std::{
 
 use crate::{
     config::Config,
-    driver::HostError,
+    disk::DiskOpenError,
     id::{ClusterId, NodeId},
     node::{DiskError, DiskUse, Restored, Write},
     store::{Store, StoreLog},
     wal::{Chore, ChoreDone, Fs, Wal, WalError, WalOptions},
 };
 
-/// The place where a host keeps its state.
+/// The place where a host or a [`Disk`](super::Disk) keeps its state.
 ///
 /// It converts from:
 ///
@@ -36,12 +36,12 @@ enum Source {
 impl Storage {
     /// Opens the storage. Its id and boot nonce come from `entropy` instead of the system, if
     /// given. A `Store` gets no further commit once `is_closed` is set.
-    pub(super) fn open(
+    pub(crate) fn open(
         self,
         config: &Config,
         entropy: Option<[u8; 32]>,
         is_closed: Arc<AtomicBool>,
-    ) -> Result<(Log, Restored), HostError> {
+    ) -> Result<(Log, Restored), DiskOpenError> {
         let cluster = config.cluster();
         let id = config.id();
         Ok(match self.0 {
@@ -93,14 +93,14 @@ impl fmt::Debug for Storage {
 
 /// The failure of a write.
 #[derive(Debug)]
-pub(super) enum WriteError {
+pub(crate) enum WriteError {
     /// Disk space or file descriptors are lacking. The same write must be retried later.
     Transient,
     /// The contents of the disk are unknown, so the node must stop.
     Fatal(DiskError),
 }
 
-/// The open log to which a host persists the writes of its node.
+/// The open log to which the writes of a node are persisted.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Log {
@@ -135,7 +135,7 @@ impl Log {
     }
 
     /// Warns if every user can read a file of the store. Earlier releases created such files.
-    pub(super) fn warn_if_exposed(&self, logger: &slog::Logger) {
+    pub(crate) fn warn_if_exposed(&self, logger: &slog::Logger) {
         let Self::Wal(wal) = self else { return };
         if let Some(file) = wal.find_exposed() {
             slog::warn!(logger, "every user of this machine can read the data directory, which has \
@@ -145,7 +145,7 @@ impl Log {
     }
 
     /// Makes `write` durable. After a transient error, it must be called with the same write.
-    pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
+    pub(crate) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {
             Self::Wal(wal) => wal.persist(write).map_err(|error| {
                 // `is_passing` means that the error is transient, and has left the durable data
@@ -167,7 +167,7 @@ impl Log {
 
     /// Drops the snapshot of a write that failed transiently, unless the write depends on it.
     /// Returns whether the snapshot was dropped.
-    pub(super) fn skip_snapshot(&mut self) -> bool {
+    pub(crate) fn skip_snapshot(&mut self) -> bool {
         match self {
             Self::Wal(wal) => wal.skip_snapshot(),
             Self::Store(_) | Self::Memory => false,
@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// Takes the next piece of slow file work that the log wants to have done in the background.
-    pub(super) fn chore(&mut self) -> Option<Chore> {
+    pub(crate) fn chore(&mut self) -> Option<Chore> {
         match self {
             Self::Wal(wal) => wal.chore(),
             Self::Store(_) | Self::Memory => None,
@@ -185,7 +185,7 @@ impl Log {
     /// Returns the next chore of an idle log: the retry of work that has failed transiently or, if
     /// there is none and `reads` is set, a *scrub*, which rereads part of a file to detect damage.
     /// A log in a `Store` removes its obsolete records instead.
-    pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
+    pub(crate) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             // The scrub of a deleted store fails, which stops even a member that writes nothing.
             Self::Wal(wal) if reads || wal.is_deleted() => wal.scrub(),
@@ -200,7 +200,7 @@ impl Log {
     }
 
     /// Completes a chore. An error *poisons* the log, so that all later writes fail.
-    pub(super) fn chore_done(&mut self, done: ChoreDone) -> Result<(), DiskError> {
+    pub(crate) fn chore_done(&mut self, done: ChoreDone) -> Result<(), DiskError> {
         match self {
             Self::Wal(wal) => wal.chore_done(done).map_err(DiskError::from),
             Self::Store(_) | Self::Memory => Ok(()),
@@ -208,7 +208,7 @@ impl Log {
     }
 
     /// Returns the space that the log uses and has left.
-    pub(super) fn disk_use(&self) -> DiskUse {
+    pub(crate) fn disk_use(&self) -> DiskUse {
         let status = match self {
             Self::Wal(wal) => wal.status(),
             Self::Store(log) => return log.disk_use(),

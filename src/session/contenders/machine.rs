@@ -9,7 +9,7 @@ use crate::{
     request::{Caller, Watch},
 };
 
-/// A sans-IO state machine of `crate::node::recipes`, with the handles that it reports to.
+/// A sans-IO state machine of `crate::recipes`.
 #[derive(Debug)]
 pub(super) enum Machine {
     /// A contender that a call waits for, or that holds its lock.
@@ -17,14 +17,13 @@ pub(super) enum Machine {
     /// A *shared queue*: the copy of a queue from which several contenders get their positions,
     /// with their identities.
     Queue(Box<SharedQueue>, Identities),
-    /// A contender whose calls have ended, but whose znode could not be deleted yet. It has only
-    /// the id of its session, and so does not keep that session open.
+    /// A contender whose calls have ended, but whose znode could not be deleted yet.
     Orphan(Box<Contender>, SessionId),
 }
 
 impl Machine {
     /// Returns the watch that this kind of machine needs for the changes of `filter` after `from`.
-    pub(super) fn watch(&self, filter: Filter, from: Zxid) -> Watch {
+    pub(super) fn watch(&self, filter: Filter, from: Zxid, is_remote: bool) -> Watch {
         let watch =
             Watch { caller: self.caller(), from: Some(from), ..Watch::of(filter, WATCH_CREDIT) };
         match self {
@@ -34,12 +33,6 @@ impl Machine {
             Self::Contender(_) | Self::Orphan(..) => {
                 // Progress notifications advance the position of an idle watch, so that a remote
                 // client can resume the watch on another member without needing old history.
-                // They only save the read that follows a watch which cannot be resumed, so an
-                // orphan, which does not know its client, can do without them.
-                let is_remote = match self {
-                    Self::Contender(contention) => contention.session.client().is_remote(),
-                    _ => false,
-                };
                 let progress_ticks = if is_remote { WAITER_PROGRESS_TICKS } else { None };
                 Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
             }
@@ -58,12 +51,12 @@ impl Machine {
         }
     }
 
-    /// Returns the session of a contender that has yet to get its znode. The dispatcher limits the
-    /// number of such contenders in each session.
+    /// Returns the session of a contender that has yet to get its znode. `Joins` limits the number of
+    /// such contenders in each session.
     pub(super) fn joining_in(&self) -> Option<SessionId> {
         match self {
             Self::Contender(contention) if contention.contender.is_joining() => {
-                Some(contention.session.id())
+                Some(contention.session)
             }
             _ => None,
         }
@@ -73,7 +66,7 @@ impl Machine {
     pub(super) fn caller(&self) -> Caller {
         match self {
             // Use the session, so that a read is ordered after its earlier writes.
-            Self::Contender(contention) => Caller::Session(contention.session.id()),
+            Self::Contender(contention) => Caller::Session(contention.session),
             Self::Orphan(_, session) => Caller::Session(*session),
             Self::Queue(_, identities) => Caller::Plain(identities.clone()),
         }

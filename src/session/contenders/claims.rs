@@ -5,25 +5,19 @@
 //! an ACL can hide its event. This file turns that request into a tracked claim, whose status
 //! arrives under a [`WatchId`] too.
 
-use super::{ArmedWatch, Runner, Runners, refusals::RefusedAction};
+use super::{ArmedWatch, Reports, Runner, Runners, Standing, refusals::RefusedAction};
 use crate::{
-    client::ownership::Standing,
-    dispatch::routes::{Routes, WatchOwner},
     id::Zxid,
     op::Filter,
-    request::{Claim, ClaimStatus, Endpoint, WatchId},
+    request::{Claim, ClaimStatus, SessionEndpoint, WatchId},
+    session::routes::RunnerRoutes,
 };
 
 impl Runners {
     /// Handles a change in the status of the claim that the runner `id` tracks as `watch`.
-    pub(in crate::dispatch) fn claim_updated(
-        &mut self,
-        id: u64,
-        watch: WatchId,
-        status: ClaimStatus,
-    ) {
+    pub(crate) fn claim_updated(&mut self, id: u64, watch: WatchId, status: ClaimStatus) {
         if let Some(runner) = self.running.get_mut(&id) {
-            runner.claim_updated(watch, status);
+            runner.claim_updated(watch, status, &mut self.reports);
             self.dirty.insert(id);
         }
     }
@@ -39,7 +33,7 @@ impl Runner {
         }
         // The contender's znode was created at or before `from`. A znode that was created later at
         // the same path is therefore not this claim.
-        Some(Claim { session: contention.session.id(), path: filter.path().clone(), as_of: from })
+        Some(Claim { session: contention.session, path: filter.path().clone(), as_of: from })
     }
 
     /// Asks the endpoint to track the claim. Returns a refusal, except one by the rate limit, which
@@ -47,8 +41,9 @@ impl Runner {
     pub(super) fn track_claim(
         &mut self,
         claim: Claim,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+        reports: &mut Reports,
     ) -> Option<RefusedAction> {
         let filter = Filter::Node(claim.path.clone());
         let from = claim.as_of;
@@ -57,10 +52,10 @@ impl Runner {
             Err(error) => return self.watch_refused(filter, from, error),
         };
         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-        routes.watch(id, WatchOwner::Runner(self.id));
+        routes.expect_events(id, self.id);
         // A node knows the status at once. A remote client receives it later.
         if let Some(status) = status {
-            self.claim_updated(id, status);
+            self.claim_updated(id, status, reports);
         }
         None
     }
@@ -70,21 +65,21 @@ impl Runner {
         self.watches.iter().any(|watch| watch.is_present_claim)
     }
 
-    /// Records the status of the claim that is tracked as `id`, and publishes its removal at once.
-    fn claim_updated(&mut self, id: WatchId, status: ClaimStatus) {
+    /// Records the status of the claim that is tracked as `id`, and reports its removal at once.
+    fn claim_updated(&mut self, id: WatchId, status: ClaimStatus, reports: &mut Reports) {
         let Some(watch) = self.watches.iter_mut().find(|watch| watch.id == id) else { return };
         watch.is_present_claim = status == ClaimStatus::Present;
         // Only a removal needs action here. If the claim has ended because its session was
-        // detached, the dispatcher reports that separately, with the cause.
+        // detached, `session_over` reports that, with the cause.
         if status != ClaimStatus::Removed {
             return;
         }
         if let Some(contention) = self.contention() {
             contention.contender.own_znode_deleted();
-            // The very next output may be a renewal of the session. Other threads must not see the
+            // The very next output may be a renewal of the session. The holder must not see the
             // extended lease while the claim still looks held, so this cannot wait for the next
-            // `pump`, which publishes all other changes.
-            contention.ownership.publish(Standing::Lost);
+            // `pump`, which reports all other changes.
+            contention.report(Standing::Lost, reports);
         }
     }
 }

@@ -29,8 +29,8 @@ pub(super) enum JoinStage {
     Waiting,
     /// The contender creates its znode, or finds out whether it has done so.
     Admitted,
-    /// The contender has its znode or has given up. The dispatcher's other state machines, such as
-    /// shared queues, create no znode and start in this stage.
+    /// The contender has its znode or has given up. The other state machines, such as shared
+    /// queues, create no znode and start in this stage.
     Done,
 }
 

@@ -1,10 +1,10 @@
 //! Runs the contenders for locks and elections.
 //!
-//! These are sans-IO state machines of `crate::node::recipes`. A [`Runner`] drives one [`Machine`]:
-//! it feeds the machine responses and events, and performs the machine's actions on the endpoint.
+//! These are sans-IO state machines of `crate::recipes`. A [`Runner`] drives one [`Machine`]: it
+//! feeds the machine responses and events, and performs the machine's actions on the endpoint.
 //!
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
-//! submits them to the endpoint, and publishes the new state to the runner's handles.
+//! submits them to the endpoint, and queues a [`Report`] for the caller of the contender.
 //!
 //! A refusal by the endpoint is handled at the next tick, so that no runner spins.
 
@@ -20,14 +20,14 @@ use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
     mem,
     num::NonZeroU32,
-    sync::Arc,
-    time::Duration,
 };
 
 use foldhash::fast::FixedState;
+use slog::Logger;
 
+pub(crate) use self::contention::{Report, Standing};
 use self::{
-    contention::Contention,
+    contention::{Contention, Reports},
     joins::{JoinStage, Joins},
     machine::Machine,
     queues::Queues,
@@ -35,25 +35,22 @@ use self::{
     sweep::Sweep,
 };
 use crate::{
-    client::{Error, NodeGone, Session, completion::Promise, ownership::Ownership},
-    collections,
-    dispatch::{
-        ids::RequestKind,
-        routes::{Routes, Waiter, WatchOwner},
-        sessions::session_over_error,
-    },
     id::{SessionId, Zxid},
-    op::{Event, Filter, List, OpError},
+    op::{Event, Filter, Identities, List, OpError},
     recipes::{Action, Failure, Input, contender::Contender, queue::SharedQueue},
     request::{
-        Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
+        Caller, Consistency, Output, Read, ReadOp, ReadOutcome, RequestError, SessionEndpoint,
         SubmitError, WatchEnd, WatchId,
+    },
+    session::{
+        Error,
+        routes::{RequestKind, RunnerRoutes},
     },
 };
 
-/// All runners of one host, by their ids.
+/// All runners of one endpoint, by their ids. A contender has the id that its caller has chosen.
 #[derive(Debug, Default)]
-pub(super) struct Runners {
+pub(crate) struct Runners {
     running: HashMap<u64, Runner, FixedState>,
     /// The ids of the contenders and orphans of each session.
     by_session: BTreeSet<(SessionId, u64)>,
@@ -73,9 +70,12 @@ pub(super) struct Runners {
     /// The runners that become dirty at the next tick. They wait for a renewal of their session, or
     /// for the rate limit to allow a watch.
     due_at_tick: BTreeSet<u64>,
-    /// The start time and runner id of each release that a caller awaits, oldest first. An entry
-    /// stays until its timeout, even if the release has completed.
-    releasing: VecDeque<(Duration, u64)>,
+    /// The reports that the callers have yet to take.
+    reports: Reports,
+    /// The number of shared queues so far, from which their ids are derived.
+    queue_count: u64,
+    /// Whether the endpoint is the link of a remote client.
+    is_remote: bool,
 }
 
 /// One state machine, with the watches that it has on the endpoint.
@@ -83,6 +83,8 @@ pub(super) struct Runners {
 struct Runner {
     id: u64,
     machine: Machine,
+    /// Whether the endpoint is the link of a remote client.
+    is_remote: bool,
     /// The progress of a contender towards its znode.
     join: JoinStage,
     watches: Vec<ArmedWatch>,
@@ -109,7 +111,7 @@ struct ArmedWatch {
 enum RunnerStatus {
     Running,
     /// The contender is first in its queue, but its session's lease is in doubt. The lock is
-    /// granted only after a renewal, because a new guard must report `Held`.
+    /// granted only after a renewal, because a new holder must find it held.
     AwaitsRenewal,
     /// The contender's calls have ended, but its znode remains.
     Orphaned,
@@ -118,25 +120,32 @@ enum RunnerStatus {
 }
 
 impl Runners {
-    /// Starts a contender, and fills `grant` when it holds the lock.
-    pub(super) fn contend(
+    /// Creates the runners of a node, or with `is_remote` those of a link.
+    pub(crate) fn new(is_remote: bool) -> Self {
+        Self { is_remote, ..Self::default() }
+    }
+
+    /// Starts a contender in `session`, which has `identities`. Ids must grow from call to call.
+    pub(crate) fn contend(
         &mut self,
+        id: u64,
         contender: Contender,
-        session: Session,
-        ownership: Arc<Ownership>,
-        grant: Promise<()>,
+        session: SessionId,
+        identities: Identities,
+        logger: Logger,
     ) {
-        let id = ownership.id;
         // A contender that takes over an existing znode, such as a semaphore's permit, holds it
         // from the start, and so needs no position.
-        let shares_queue = contender.held().is_none()
-            && self.queues.add_contender(contender.path(), session.client().identities());
+        let shares_queue =
+            contender.held().is_none() && self.queues.add_contender(contender.path(), &identities);
         let contention = Contention {
+            id,
             contender,
             session,
-            ownership,
-            grant: Some(grant),
-            released: Promise::default(),
+            identities,
+            logger,
+            standing: Standing::Waiting(None),
+            was_granted: false,
             shares_queue,
             must_list_itself: false,
             skipped_sweeps: 0,
@@ -144,40 +153,24 @@ impl Runners {
         self.start(id, Machine::Contender(Box::new(contention)));
     }
 
-    /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
-    pub(super) fn release(&mut self, id: u64, promise: Promise<()>, now: Duration) {
-        let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) else {
-            // The contender and its znode are already gone.
-            promise.fill(Ok(()));
-            return;
-        };
-        // A call that still waits for the lock has been cancelled.
-        contention.grant = None;
-        // The release of a dropped guard has no caller that could be answered or timed out.
-        if promise.has_completion() {
-            debug_assert!(!contention.released.has_completion(), "a position is released once");
-            contention.released = promise;
-            self.releasing.push_back((now, id));
+    /// Makes a contender leave its queue. It [ends](Report::Ended) when its znode is deleted.
+    pub(crate) fn release(&mut self, id: u64) {
+        if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
+            contention.contender.leave();
+            self.dirty.insert(id);
         }
-        contention.contender.leave();
-        self.dirty.insert(id);
     }
 
-    /// Times out the releases that started before `cutoff`. The znodes are still deleted.
-    pub(super) fn give_up(&mut self, cutoff: Duration) {
-        while let Some(&(started, id)) = self.releasing.front() {
-            if started >= cutoff {
-                break;
-            }
-            self.releasing.pop_front();
-            if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
-                mem::take(&mut contention.released).fill(Err(Error::timed_out()));
-            }
-        }
+    /// Takes the oldest report, with the id of its contender.
+    ///
+    /// The caller must take all reports before it passes on a renewal of a session. A holder would
+    /// otherwise see the extended lease while a removed claim still looks held.
+    pub(crate) fn next_report(&mut self) -> Option<(u64, Report)> {
+        self.reports.pop_front()
     }
 
     /// Returns whether a contender has left its queue, and is still deleting its znode.
-    pub(super) fn is_releasing(&self) -> bool {
+    pub(crate) fn is_releasing(&self) -> bool {
         self.running.values().any(|runner| match &runner.machine {
             Machine::Contender(contention) => !contention.contender.contends(),
             _ => false,
@@ -185,12 +178,17 @@ impl Runners {
     }
 
     /// Ends the runner `id`, and cancels its watches.
-    pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    fn remove(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) {
         self.take(id, endpoint, routes);
     }
 
     /// Feeds a runner the response to its request.
-    pub(super) fn answer(&mut self, id: u64, kind: RequestKind, output: Output) {
+    pub(crate) fn answer(&mut self, id: u64, kind: RequestKind, output: Output) {
         // `Exists` is the sweep's check of a watched znode, so the state machine does not expect a
         // response.
         if let RequestKind::Exists(watch) = kind {
@@ -211,22 +209,30 @@ impl Runners {
     }
 
     /// Handles a request that a remote client's link has accepted, and its member has refused.
-    pub(super) fn refused(&mut self, id: u64, kind: RequestKind, error: SubmitError) {
+    pub(crate) fn refused(&mut self, id: u64, kind: RequestKind, error: SubmitError) {
         if let Some(refusal) = RefusedAction::of_request(kind, error) {
             self.refusals.push((id, refusal));
             self.in_flight.remove(&id);
         }
     }
 
-    /// Feeds a transaction's events.
-    pub(super) fn events(&mut self, id: u64, events: Vec<Event>) {
+    /// Feeds a runner a delivery of its watch, and returns the credit that it has cost. A delivery
+    /// without events is a progress notification.
+    pub(crate) fn events(
+        &mut self,
+        id: u64,
+        watch: WatchId,
+        events: Vec<Event>,
+        endpoint: &mut dyn SessionEndpoint,
+    ) {
+        endpoint.credit(watch, u32::try_from(events.len().max(1)).unwrap_or(u32::MAX));
         for event in events {
             self.feed(id, Input::Event(event));
         }
     }
 
     /// Handles the end of a runner's watch.
-    pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId, cause: WatchEnd) {
+    pub(crate) fn watch_ended(&mut self, id: u64, watch: WatchId, cause: WatchEnd) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         let Some(ArmedWatch { filter, .. }) = runner.take_watch(watch) else { return };
         // A one-time watch that has fired has delivered its event. After any other end, the machine
@@ -237,7 +243,7 @@ impl Runners {
     }
 
     /// Handles a watch that a remote client's link has accepted, and its member has refused.
-    pub(super) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
+    pub(crate) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         let Some(ArmedWatch { filter, from, .. }) = runner.take_watch(watch) else { return };
         match runner.watch_refused(filter, from, error) {
@@ -249,32 +255,36 @@ impl Runners {
         }
     }
 
-    /// Ends all contenders of a session that is no longer attached here.
-    pub(super) fn session_over(
+    /// Ends all contenders of a session that is no longer attached here, for the reason `error`.
+    pub(crate) fn session_over(
         &mut self,
         session: SessionId,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        error: &Error,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) {
         let keys = self.by_session.range((session, 0)..=(session, u64::MAX));
         let ids: Vec<u64> = keys.map(|&(_, id)| id).collect();
         for id in ids {
             if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
-                let error = session_over_error(contention.session.cell());
-                // A pending release counts as done: this host can no longer write in the session,
+                // A pending release counts as done: this client can no longer write in the session,
                 // and the znode lasts at most as long as the session.
-                contention.end(&error, Ok(()));
+                contention.end(error.clone(), Ok(()), &mut self.reports);
             }
         }
     }
 
     /// Returns whether any runner has work for the next tick.
-    pub(super) fn waits_for_a_tick(&self) -> bool {
+    pub(crate) fn waits_for_a_tick(&self) -> bool {
         !(self.refusals.is_empty() && self.due_at_tick.is_empty()) || self.queues.has_waiting()
     }
 
     /// Runs the periodic checks, and handles the refusals since the last tick.
-    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    pub(crate) fn tick(
+        &mut self,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) {
         self.sweep(endpoint, routes);
         self.dirty.append(&mut self.due_at_tick);
         // Contenders stop waiting for a shared queue that has not advanced since the last tick.
@@ -285,7 +295,11 @@ impl Runners {
     }
 
     /// Performs the actions of the runners. Returns whether any request was submitted.
-    pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+    pub(crate) fn pump(
+        &mut self,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) -> bool {
         let mut requested_any = false;
         while let Some(id) = self.dirty.pop_first() {
             requested_any |= self.perform_actions(id, endpoint, routes);
@@ -303,8 +317,8 @@ impl Runners {
     fn perform_actions(
         &mut self,
         id: u64,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) -> bool {
         let mut requested_any = false;
         while let Some(action) = self.running.get_mut(&id).and_then(Runner::action) {
@@ -323,7 +337,7 @@ impl Runners {
                 continue;
             }
 
-            match runner.perform(action, endpoint, routes) {
+            match runner.perform(action, endpoint, routes, &mut self.reports) {
                 Some(refusal) => self.refusals.push((id, refusal)),
                 None => requested_any |= is_request,
             }
@@ -336,13 +350,13 @@ impl Runners {
     fn retry_rate_limited_watches(
         &mut self,
         id: u64,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         for (filter, from) in mem::take(&mut runner.rate_limited) {
-            if let Some(refusal) = runner.perform(Action::Watch { filter, from }, endpoint, routes)
-            {
+            let watch = Action::Watch { filter, from };
+            if let Some(refusal) = runner.perform(watch, endpoint, routes, &mut self.reports) {
                 self.refusals.push((id, refusal));
             }
         }
@@ -351,12 +365,17 @@ impl Runners {
         }
     }
 
-    /// Publishes the state of one runner to its handles, and removes the runner if it has ended.
-    fn settle(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    /// Reports the state of one runner, and removes the runner if it has ended.
+    fn settle(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         // Adds the runner to the periodic sweep or removes it, as its new state requires.
         self.sweep.update(id, &runner.machine);
-        let status = runner.settle();
+        let status = runner.settle(routes, &mut self.reports);
         // The contender has got its znode or has given up, so another may now create one.
         if runner.join != JoinStage::Done && runner.machine.joining_in().is_none() {
             self.finish_join(id);
@@ -367,7 +386,7 @@ impl Runners {
             RunnerStatus::Orphaned => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                     let Contention { contender, session, .. } = *contention;
-                    self.start(id, Machine::Orphan(Box::new(contender), session.id()));
+                    self.start(id, Machine::Orphan(Box::new(contender), session));
                 }
             }
             RunnerStatus::AwaitsRenewal => {
@@ -392,12 +411,16 @@ impl Runners {
     }
 
     /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
-    fn send_backlog(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+    fn send_backlog(
+        &mut self,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+    ) -> bool {
         let in_flight_before = self.in_flight.len();
         while self.in_flight.len() < IN_FLIGHT_MAX {
             let Some((id, action)) = self.backlog.pop_front() else { break };
             let Some(runner) = self.running.get_mut(&id) else { continue };
-            match runner.perform(action, endpoint, routes) {
+            match runner.perform(action, endpoint, routes, &mut self.reports) {
                 Some(refusal) => self.refusals.push((id, refusal)),
                 None => {
                     self.in_flight.insert(id);
@@ -409,30 +432,9 @@ impl Runners {
         self.in_flight.len() > in_flight_before
     }
 
-    /// Fails all runners, because the endpoint has stopped.
-    pub(super) fn end(&mut self, gone: &NodeGone) {
-        self.refusals.clear();
-        self.dirty.clear();
-        self.in_flight.clear();
-        self.backlog.clear();
-        self.by_session.clear();
-        self.sweep.runners.clear();
-        self.joins = Joins::default();
-        self.queues = Queues::default();
-
-        // Callers are woken in the order of their calls, and not in that of the hash map.
-        let mut runners: Vec<_> = mem::take(&mut self.running).into_values().collect();
-        collections::sort_by_key(&mut runners, |runner| runner.id);
-        for runner in runners {
-            // A write of the runner may be in flight, so its outcome is unknown.
-            let error = gone.error_with_unknown_outcome();
-            match runner.machine {
-                Machine::Queue(..) | Machine::Orphan(..) => {}
-                Machine::Contender(contention) => {
-                    contention.end(&error, Err(error.clone()));
-                }
-            }
-        }
+    /// Forgets all runners without a report, because the endpoint has stopped.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::new(self.is_remote);
     }
 
     /// Adds a runner, whose first actions the next [`pump`](Self::pump) performs.
@@ -447,6 +449,7 @@ impl Runners {
         let runner = Runner {
             id,
             machine,
+            is_remote: self.is_remote,
             join,
             watches: Vec::new(),
             rate_limited: Vec::new(),
@@ -460,8 +463,8 @@ impl Runners {
     fn take(
         &mut self,
         id: u64,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) -> Option<Machine> {
         self.finish_join(id);
         let runner = self.running.remove(&id)?;
@@ -527,23 +530,15 @@ impl Runner {
     fn perform(
         &mut self,
         action: Action,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
+        reports: &mut Reports,
     ) -> Option<RefusedAction> {
         match action {
             Action::Submit(txn) => {
                 let session = self.machine.session().expect("only contenders write");
-                let submitted = routes
-                    .sessions
-                    .submit(endpoint, session, |seq| Request::SessionTxn { seq, txn });
-                match submitted {
-                    Ok((ticket, write)) => {
-                        let waiter = Waiter::Runner(self.id, RequestKind::Submit);
-                        routes.expect(ticket, Some(write), waiter);
-                        None
-                    }
-                    Err(error) => RefusedAction::of_request(RequestKind::Submit, error),
-                }
+                let error = routes.submit(self.id, session, txn, endpoint).err()?;
+                RefusedAction::of_request(RequestKind::Submit, error)
             }
             Action::List { path, after, at_least } => {
                 let mut list = List { after, ..List::of(path) };
@@ -562,12 +557,12 @@ impl Runner {
             Action::Watch { filter, from } => {
                 // A contender's own znode is tracked as a claim instead (see `claims`).
                 if let Some(claim) = self.own_claim(&filter, from) {
-                    return self.track_claim(claim, endpoint, routes);
+                    return self.track_claim(claim, endpoint, routes, reports);
                 }
-                match endpoint.watch(self.machine.watch(filter.clone(), from)) {
+                match endpoint.watch(self.machine.watch(filter.clone(), from, self.is_remote)) {
                     Ok(id) => {
                         self.watches.push(ArmedWatch { id, filter, from, is_present_claim: false });
-                        routes.watch(id, WatchOwner::Runner(self.id));
+                        routes.expect_events(id, self.id);
                         None
                     }
                     Err(error) => self.watch_refused(filter, from, error),
@@ -576,7 +571,7 @@ impl Runner {
             Action::Unwatch(filter) => {
                 self.rate_limited.retain(|(refused, _)| *refused != filter);
                 if let Some(index) = self.watches.iter().position(|watch| watch.filter == filter) {
-                    routes.unwatch(self.watches.swap_remove(index).id, endpoint);
+                    routes.cancel_watch(self.watches.swap_remove(index).id, endpoint);
                 }
                 None
             }
@@ -590,8 +585,8 @@ impl Runner {
         op: ReadOp,
         at_least: Zxid,
         kind: RequestKind,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) -> Option<RefusedAction> {
         let caller = match &self.machine {
             // On a member, a contender lists its queue outside its session. `at_least` already
@@ -600,25 +595,24 @@ impl Runner {
             // remote client keeps the session, whose share of the connection protects the listing
             // from a backlog of other reads.
             Machine::Contender(contention)
-                if contention.contender.seeking().is_some()
-                    && !contention.session.client().is_remote() =>
+                if contention.contender.seeking().is_some() && !self.is_remote =>
             {
-                Caller::Plain(contention.session.client().identities().clone())
+                Caller::Plain(contention.identities.clone())
             }
             machine => machine.caller(),
         };
         match endpoint.read(Read { caller, op, consistency: Consistency::AtLeast(at_least) }) {
             Ok(ticket) => {
-                routes.expect(ticket, None, Waiter::Runner(self.id, kind));
+                routes.expect_read(ticket, self.id, kind);
                 None
             }
             Err(error) => RefusedAction::of_request(kind, error),
         }
     }
 
-    fn unwatch(&self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    fn unwatch(&self, endpoint: &mut dyn SessionEndpoint, routes: &mut dyn RunnerRoutes) {
         for watch in &self.watches {
-            routes.unwatch(watch.id, endpoint);
+            routes.cancel_watch(watch.id, endpoint);
         }
     }
 
@@ -643,11 +637,11 @@ impl Runner {
         Some(RefusedAction::of_watch(filter, error))
     }
 
-    /// Publishes the runner's state to its handle.
-    fn settle(&mut self) -> RunnerStatus {
+    /// Reports the runner's state to its caller.
+    fn settle(&mut self, routes: &dyn RunnerRoutes, reports: &mut Reports) -> RunnerStatus {
         let has_present_claim = self.has_present_claim();
         match &mut self.machine {
-            Machine::Contender(contention) => contention.settle(has_present_claim),
+            Machine::Contender(contention) => contention.settle(has_present_claim, routes, reports),
             // The next contender that needs a position starts a new shared queue.
             Machine::Queue(queue, _) if queue.has_failed() => RunnerStatus::Over,
             Machine::Orphan(contender, _) if !contender.has_znode() => RunnerStatus::Over,
@@ -668,7 +662,7 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
                 // `Failure::Unknown` makes the contender find out with a read whether the write was
                 // applied. That read is in the same session, so it waits for the write.
                 Err(error) if error.outcome_unknown() => Err(Failure::Unknown),
-                Err(error) => Err(error.into()),
+                Err(error) => Err(failure(error)),
             },
         },
         (RequestKind::List, Output::Read { zxid, result, .. }) => Input::Listed {
@@ -680,7 +674,7 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
                     Ok((names.collect(), has_more_pages))
                 }
                 Ok(_) => return None,
-                Err(error) => Err(error.into()),
+                Err(error) => Err(failure(error)),
             },
         },
         (_, Output::Read { zxid, result, .. }) => Input::Read {
@@ -688,18 +682,26 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
             result: match result {
                 Ok(ReadOutcome::Node { data, stat }) => Ok(Some((data, stat))),
                 Ok(_) | Err(RequestError::Op(OpError::NoNode { .. })) => Ok(None),
-                Err(error) => Err(error.into()),
+                Err(error) => Err(failure(error)),
             },
         },
         _ => return None,
     })
 }
 
+/// Converts the error of a request that has had no effect.
+fn failure(error: RequestError) -> Failure {
+    match error {
+        RequestError::Op(error) => Failure::Op(error),
+        _ => Failure::NotDone,
+    }
+}
+
 /// The most requests that contenders have in flight. Under a session's default limits, a burst of
 /// contenders thus leaves room for the application's writes and for closing the session.
 const IN_FLIGHT_MAX: usize = 1024;
-/// The number of events that the watch of a contender may deliver before it needs
-/// more credit. The dispatcher returns the credit with each delivery, so a small number is enough.
+/// The number of events that the watch of a contender may deliver before it needs more credit. The
+/// credit is returned with each delivery, so a small number is enough.
 const WATCH_CREDIT: u32 = 16;
 /// The ticks between two progress notifications for the watch of a remote contender, 30 s by
 /// default. Each gives the watch a recent zxid from which to resume after a failover. They are

@@ -20,7 +20,7 @@ use crate::{
     recipes::{Action, Failure, Input, queue::SharedQueue},
 };
 
-/// The contenders of one host, grouped by the path of their lock or election.
+/// The contenders of one endpoint, grouped by the path of their lock or election.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// The map is never iterated, so its random order cannot affect a simulation. The random seed
@@ -120,7 +120,8 @@ impl Runners {
         if let Some(queue) = group.queue {
             self.dirty.insert(queue);
         } else {
-            let queue_id = *group.queue.insert(contention.session.client().next_id());
+            self.queue_count += 1;
+            let queue_id = *group.queue.insert(QUEUE_IDS + self.queue_count);
             let queue = Box::new(SharedQueue::new(path.clone(), *at_least));
             let machine = Machine::Queue(queue, group.identities.clone());
             self.start(queue_id, machine);
@@ -197,3 +198,6 @@ impl Runners {
         }
     }
 }
+
+/// The start of the ids of shared queues, which no caller's id reaches.
+const QUEUE_IDS: u64 = 1 << 63;

@@ -3,14 +3,16 @@
 //! A state machine sees a refusal as an action that has failed with `NotDone`, and tries again. If
 //! that cannot help, the calls that wait for the machine end with the error.
 
-use super::{Machine, Runners};
+use super::{Machine, Report, Runners};
 use crate::{
-    client::Error,
-    dispatch::{ids::RequestKind, routes::Routes},
     id::Zxid,
     op::{Filter, OpError},
     recipes::{Failure, Input},
-    request::{Disposition, Endpoint, RequestError, SubmitError},
+    request::{Disposition, RequestError, SessionEndpoint, SubmitError},
+    session::{
+        Error,
+        routes::{RequestKind, RunnerRoutes},
+    },
 };
 
 /// An action that the endpoint has refused, and that has therefore had no effect.
@@ -66,16 +68,14 @@ impl Runners {
         &mut self,
         id: u64,
         RefusedAction { retry, error, is_fatal }: RefusedAction,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
+        endpoint: &mut dyn SessionEndpoint,
+        routes: &mut dyn RunnerRoutes,
     ) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         let error = caller_error(error);
         if !is_fatal {
-            // The call sees no error, so record this one. If the call waits for too long, the
-            // service's warning names it as the cause.
-            if let Machine::Contender(contention) = &runner.machine {
-                contention.session.client().shared().retried.record(error, routes.now);
+            if matches!(runner.machine, Machine::Contender(_)) {
+                self.reports.push_back((id, Report::Retried(error)));
             }
             self.feed(id, retry);
             return;
@@ -88,10 +88,10 @@ impl Runners {
             // call, as an orphan, until it has deleted that znode.
             Machine::Contender(_) => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
-                    let session = contention.session.id();
+                    let session = contention.session;
                     // A pending release fails with the same error as a pending acquire.
                     let released = Err(error.clone());
-                    let mut contender = contention.end(&error, released);
+                    let mut contender = contention.end(error, released, &mut self.reports);
                     contender.handle(retry);
                     contender.leave();
                     self.start(id, Machine::Orphan(Box::new(contender), session));
