@@ -5,7 +5,7 @@
 //!
 //! `cargo run -p quorate --example embed --no-default-features --features wal`
 
-use std::{collections::BTreeMap, error::Error, path::Path, time::Duration};
+use std::{collections::BTreeMap, error::Error, path::Path, process::ExitCode, time::Duration};
 
 use quorate::{
     Bytes, ClusterId, Config, NodeId, Now,
@@ -54,7 +54,13 @@ impl Server {
     }
 }
 
-fn main() -> Result {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn run() -> Result {
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("it is not 0"));
     let (data, route) = (tempfile::tempdir()?, "/route".parse()?);
     let mut servers = BTreeMap::new();
@@ -67,7 +73,8 @@ fn main() -> Result {
         let now = Now { mono: Duration::from_millis(wall_ms), wall_ms };
         for (from, to, bytes) in network.drain(..) {
             if let Some(server) = servers.get_mut(&to) {
-                server.node.step(from, bytes)?;
+                // A healthy cluster also has messages that a node rejects.
+                let _ = server.node.step(from, bytes);
             }
         }
         for (&id, server) in &mut servers {

@@ -16,7 +16,7 @@ use std::{
     io::{self, BufRead, BufReader},
     net::SocketAddr,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Command, ExitCode, Stdio},
     sync::mpsc::{self, Sender},
     thread,
     time::Duration,
@@ -30,7 +30,13 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 /// The node splits larger messages, so that each fits into one packet.
 const DATAGRAM_BYTES: usize = 1_200;
 
-fn main() -> Result {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn run() -> Result {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match &arguments[..] {
         [] => demonstrate(),

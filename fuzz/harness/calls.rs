@@ -65,7 +65,7 @@ impl Cluster {
             let now = Now { mono: self.now, wall_ms: 0 };
             for (from, to, bytes) in mem::take(&mut self.network) {
                 if self.cut_off != Some(from) && self.cut_off != Some(to) {
-                    self.servers[to].node.step(id(from), bytes).expect("it is intact");
+                    let _ = self.servers[to].node.step(id(from), bytes);
                 }
             }
             for index in 0..self.servers.len() {

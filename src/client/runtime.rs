@@ -123,8 +123,8 @@ impl Client {
     /// Polls `future` once without an executor, and returns its output if it is ready. When it can
     /// go on, it asks the host of this client for a turn, so poll it again after each turn.
     ///
-    /// This is for an async block, or a call that has no `try_take`. Do not poll a future again after
-    /// it has completed.
+    /// This is for an async block, or a call that has no `try_take`. Do not poll a future again
+    /// after it has completed.
     ///
     /// ```no_run
     /// # fn example(mut host: quorate::Host, service: quorate::Service) {

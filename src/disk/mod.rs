@@ -59,7 +59,8 @@ impl Disk {
         config: Config,
         storage: impl Into<Storage>,
     ) -> Result<(Node, Self), DiskOpenError> {
-        let (entropy, is_closed) = (None, Arc::default());
+        let entropy = None;
+        let is_closed = Arc::default();
         let (log, restored) = storage.into().open(&config, entropy, is_closed)?;
         log.warn_if_exposed(&config.logger);
         let mut node = Node::open(config, restored)?;
@@ -68,12 +69,12 @@ impl Disk {
         Ok((node, disk))
     }
 
-    /// Makes the [`write`](crate::node::Ready::write) of a batch durable, and confirms it. Call this
-    /// for every batch, also if it has no write, after sending its messages.
+    /// Makes the [`write`](crate::node::Ready::write) of a batch durable, and confirms it. Call
+    /// this for every batch, also if it has no write, after sending its messages.
     ///
     /// It also installs snapshots, frees the space of old entries and checks the stored files, and
-    /// blocks for as long as that takes. If the disk is full, the write waits and is retried in later
-    /// calls. Any other failure stops the node, which [`Node::timeout`] then reports.
+    /// blocks for as long as that takes. If the disk is full, the write waits and is retried in
+    /// later calls. Any other failure stops the node, which [`Node::timeout`] then reports.
     #[doc(alias("advance", "append"))]
     pub fn persist(&mut self, node: &mut Node, write: Option<(Write, Token)>) {
         let now = node.latest_time();

@@ -149,7 +149,9 @@ impl Sessions {
         for (owner, leases) in sessions {
             let SessionOwner::Handle(handle) = owner else { continue };
             handle.cell.end(Detach::NodeEnded);
-            leases.iter().for_each(<SessionOwner as attached::SessionOwner>::end);
+            for lease in &leases {
+                <SessionOwner as attached::SessionOwner>::end(lease);
+            }
         }
     }
 }

@@ -27,8 +27,8 @@ impl LoopWaker {
 
     /// Arms the waker, or asks for another turn if work has arrived during this one.
     pub(super) fn end_turn(&self, turn: &mut Turn, signal: &HostSignal, is_blocked: bool) {
-        let Some(waker) = self.0.as_ref().filter(|_| turn.ended.is_none()) else { return };
-        if signal.poll_work(is_blocked, waker).is_ready() {
+        let Some(waker) = &self.0 else { return };
+        if turn.ended.is_none() && signal.poll_work(is_blocked, waker).is_ready() {
             turn.timeout = Duration::ZERO;
         }
     }

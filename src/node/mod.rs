@@ -1,43 +1,90 @@
-//! The sans-IO core of a member, which combines Raft with the replicated tree.
+//! The sans-IO core of a member, with the tick-and-ready API.
 //!
-//! Most applications with their own loop should use a [`Host`](crate::driver::Host),
-//! which adds sessions, locks and the other handles. The [manual](crate::manual::embedding)
-//! compares the two.
+//! A [`Node`] owns no clock, thread, socket, file, random source or lock. Your loop gives it the
+//! time and the messages of its peers, makes [calls](Node#calls) on it, and drains [`Node::ready`]:
 //!
-//! **Drain [`Node::ready`] after every input, and directly before every tick.**
+//! ```
+//! use std::{error::Error, path::Path, time::Duration};
 //!
-//! ```text
-//! loop {
-//!     inputs: node.step(from, bytes) | node.submit(request) | node.credit(watch, events) | ..
-//!     drain()
-//!     if a tick is due { node.tick(now)?; drain() }
-//! }
+//! use quorate::{Bytes, Config, NodeId, disk::Disk, driver::SystemClock, node::Event};
 //!
-//! fn drain() {
-//!     while let Some(ready) = node.ready() {
-//!         send    ready.messages
-//!         if let Some((write, token)) = ready.write {
-//!             persist write                  // one fsync; on error: node.failed(token, why)
-//!             node.confirm(token)?           // releases the votes and acks that needed the write
+//! fn run(
+//!     config: Config,
+//!     send: impl Fn(NodeId, Bytes), // it may lose, repeat and reorder messages
+//!     receive: impl Fn(Duration) -> Option<(NodeId, Bytes)>, // it waits for at most that time
+//! ) -> Result<(), Box<dyn Error>> {
+//!     let (mut node, mut disk) = Disk::open(config, Path::new("/var/lib/orders"))?;
+//!     node.join_election("/leader", "orders-1")?;
+//!     let clock = SystemClock::start();
+//!     loop {
+//!         node.tick(clock.now())?;
+//!         while let Some(ready) = node.ready() {
+//!             for message in ready.messages {
+//!                 send(message.to, message.bytes);
+//!             }
+//!             disk.persist(&mut node, ready.write);
+//!             for event in ready.events {
+//!                 match event {
+//!                     Event::Acquired { fence, .. } => {
+//!                         // The cluster refuses this write if another leader has taken over.
+//!                         node.put_fenced(&fence, "/route", "orders-1")?;
+//!                     }
+//!                     Event::Lost { .. } => println!("no longer the leader; it campaigns again"),
+//!                     Event::Failed { error, .. } => eprintln!("a call has failed: {error}"),
+//!                     _ => {}
+//!                 }
+//!             }
 //!         }
-//!         deliver ready.outputs              // responses and watch events, in apply order
+//!         if let Some((from, bytes)) = receive(node.timeout(clock.now())?) {
+//!             let _ = node.step(from, bytes); // the node reports a peer whose messages it rejects
+//!         }
 //!     }
 //! }
 //! ```
 //!
-//! [`Status::mistakes`] and the log name the mistakes that the node detects in such a loop.
+//! Each server builds its `config` with [`Config::founding`]. Empty founders wait until one of them
+//! gets a call of [`Node::found`]. [The manual](crate::manual::embedding) has the rules for the
+//! transport and the clock, and compares the node with a [`Host`](crate::driver::Host).
 //!
-//! Each drain does a bounded amount of work. If [`Node::has_more`] returns `true`, run the next
-//! iteration immediately, including the tick if it is due.
+//! The node never panics on input from a peer, a client or a disk. After a fatal error it stops,
+//! and [`Node::timeout`] returns the cause. [`Status::mistakes`] and the log name the mistakes that
+//! it detects in a loop.
+//!
+//! # Coming from raft-rs
+//!
+//! | raft-rs | here |
+//! |---|---|
+//! | `RawNode::new` with a `Storage` | [`Disk::open`] with a directory or a `Store` |
+//! | `tick`, on a timer | [`Node::tick`], on every pass; [`Node::timeout`] replaces the timer |
+//! | `step` | [`Node::step`], with the sender and the bytes |
+//! | `has_ready`, `ready` | [`Node::ready`], until it returns `None` |
+//! | `messages`, `persisted_messages` | [`Ready::messages`]; the latter come in a later batch |
+//! | `entries`, `hs`, `snapshot`, `advance`, and compaction | [`Disk::persist`] |
+//! | `committed_entries`, `advance_apply` | the node applies them, and returns [`Ready::events`] |
+//! | `propose`, on the leader | [`Node::put`] and [`Node::txn`], on any member |
+//! | `read_index` | [`Node::get`] and [`Node::get_view`], on any member |
+//! | `propose_conf_change` | [`Node::submit`], as with [`Request::AddLearner`] |
+//! | `report_unreachable` | [`Node::unreachable`] |
+//! | work that only the Raft leader does | [`Node::join_election`], whose leader is exclusive |
+//!
+//! [`Disk::open`]: crate::disk::Disk::open
+//! [`Disk::persist`]: crate::disk::Disk::persist
+//!
+//! # Persisting writes yourself
+//!
+//! Without a `Disk`, open the node with [`Node::open`]. Make each [`Ready::write`] durable, and
+//! then pass its token to [`Node::confirm`], or to [`Node::failed`] after an error.
 //!
 //! Another thread may persist the writes, in order, while the loop continues. In that case, return
-//! the tokens in the same order, and feed the node only while it is not
-//! [blocked](Node::is_blocked). A driver that persists synchronously never finds the node blocked.
+//! the tokens in the same order, and hold incoming messages back while the node [is
+//! blocked](Node::is_blocked). A loop that persists synchronously never finds it blocked.
 //!
-//! The node owns no clock, thread, socket, file, random source or lock. It never panics on input
-//! from a peer, a client or a disk. After a fatal error it stops, and [`Ended`] gives the cause.
+//! # Protocol adapters
 //!
-//! [`recipes`] has a lock and an election that run on such a loop.
+//! A server that speaks for clients of its own can [`submit`](Node::submit), [`read`](Node::read)
+//! and [`watch`](Node::watch) in their sessions, and gets the responses in [`Ready::outputs`]. It
+//! then renews those sessions, numbers their writes as [`Seq`] describes, and returns the credit of
+//! watches.
 
 // This file has the fields of `Node` and its simplest methods. Each submodule adds the methods of
 // one concern.
@@ -293,8 +340,8 @@ impl Node {
         self.disk.check(self.clock.tick)
     }
 
-    /// Returns whether input has arrived since the last drain, or a write has not been passed to the
-    /// caller.
+    /// Returns whether input has arrived since the last drain, or a write has not been passed to
+    /// the caller.
     fn needs_drain(&self) -> bool {
         self.drain.is_due || self.disk.held.is_some()
     }

@@ -141,7 +141,8 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
 
 /// Runs without faults until every contender has acquired and released the lock.
 fn settle(model: &mut Model, clients: &mut [(Client, Contender)], rng: &mut XorShift, seed: u64) {
-    // Each round lets the queue come to rest, and then releases the holder. Both bounds are generous.
+    // Each round lets the queue come to rest, and then releases the holder. Both bounds are
+    // generous.
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {

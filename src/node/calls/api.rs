@@ -117,8 +117,8 @@ impl Node {
         self.start_watch(path.as_ref(), Watched::Leader { reported: None })
     }
 
-    /// Creates a znode that lasts until its [release](Self::release), or as long as the session. Its
-    /// missing parents are created as persistent znodes. The events are those of a
+    /// Creates a znode that lasts until its [release](Self::release), or as long as the session.
+    /// Its missing parents are created as persistent znodes. The events are those of a
     /// [`lock`](Self::lock).
     ///
     /// The call fails with [`OpError::NodeExists`](crate::tree::OpError::NodeExists) if the path is
@@ -135,7 +135,8 @@ impl Node {
     /// Asks for a lease, which the node renews. Put znodes under it with [`Op::PutLeased`].
     ///
     /// [`Event::Granted`] has its id. The call ends with [`Event::Lost`], or with its
-    /// [release](Self::release), which deletes those znodes. The cluster clamps `ttl` to its limits.
+    /// [release](Self::release), which deletes those znodes. The cluster clamps `ttl` to its
+    /// limits.
     pub fn grant_lease(&mut self, ttl: Duration) -> Result<CallId, Error> {
         self.call(|calls, call| calls.add_lease(call, ttl))
     }
@@ -161,8 +162,9 @@ impl Node {
         self.start_watch(path.as_ref(), Watched::Tree { from: Some(position) })
     }
 
-    /// Ends a call that lasts: unlocks, resigns, leaves a queue, deletes an ephemeral znode, revokes
-    /// a lease, or stops a watch. It has no effect on a read, a write or a call that has ended.
+    /// Ends a call that lasts: unlocks, resigns, leaves a queue, deletes an ephemeral znode,
+    /// revokes a lease, or stops a watch. It has no effect on a read, a write or a call that has
+    /// ended.
     ///
     /// The call counts as not held at once, but others get it only after this node's earlier
     /// writes. Its last event is [`Event::Released`], or [`Event::Failed`] if an ACL denies the
@@ -183,14 +185,18 @@ impl Node {
     /// process.
     #[doc(alias("is_held", "token"))]
     pub fn held(&self, call: CallId, now: Now) -> Option<Fence> {
-        let calls = self.calls.as_ref().filter(|_| self.ended.is_none())?;
+        let calls = self.running_calls()?;
         calls.held(calls.number_of(call)?, now.mono).cloned()
     }
 
     /// Like [`held`](Self::held), for a lease.
     pub fn held_lease(&self, call: CallId, now: Now) -> Option<LeaseId> {
-        let calls = self.calls.as_ref().filter(|_| self.ended.is_none())?;
+        let calls = self.running_calls()?;
         calls.held_lease(calls.number_of(call)?, now.mono)
+    }
+
+    fn running_calls(&self) -> Option<&Calls> {
+        if self.ended.is_none() { self.calls.as_deref() } else { None }
     }
 
     fn claim(&mut self, kind: ClaimKind, path: &str, data: Bytes) -> Result<CallId, Error> {

@@ -116,7 +116,8 @@ impl Calls {
         if claim.release != Release::NotRequested {
             return;
         }
-        let (path, data) = (claim.path.clone(), claim.data.clone());
+        let path = claim.path.clone();
+        let data = claim.data.clone();
         let role = match claim.kind {
             ClaimKind::Lock => ContenderRole::Lock,
             ClaimKind::Election => ContenderRole::Candidate,

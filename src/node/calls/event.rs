@@ -133,7 +133,8 @@ impl Event {
 /// The proof of one holder of a lock, a leadership or an ephemeral znode.
 ///
 /// The cluster refuses a [write under it](Node::txn_fenced) once the holder's znode is gone, even
-/// if the same candidate has been elected again. For another system, use its [`token`](Self::token).
+/// if the same candidate has been elected again. For another system, use its
+/// [`token`](Self::token).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(alias("fencing token", "Term"))]
 pub struct Fence {

@@ -54,8 +54,8 @@ pub(in crate::node) struct Calls {
     events: Vec<Event>,
     last_number: u64,
     boot_nonce: u64,
-    /// The clock of the timeouts. It starts at zero, because a call may precede the first reading of
-    /// the caller's clock, and it counts only the start of a pause.
+    /// The clock of the timeouts. It starts at zero, because a call may precede the first reading
+    /// of the caller's clock, and it counts only the start of a pause.
     elapsed: Duration,
     /// Whether the caller's clock has been read. `routes.now` is its latest reading.
     knows_time: bool,

@@ -123,7 +123,7 @@ impl Calls {
             }
         };
         let Attachment { session, until, ttl, .. } = attachment;
-        let short_ttl = node.config.fast_takeover.filter(|_| self.options.ttl.is_none());
+        let short_ttl = if self.options.ttl.is_none() { node.config.fast_takeover } else { None };
         let deadline = Deadline::new(until, short_ttl.unwrap_or(ttl), node);
         self.routes.sessions.attach(&attachment, deadline);
         self.session = SessionState::Open(session);

@@ -153,7 +153,10 @@ impl Calls {
 impl Fence {
     /// Turns the error of a write into [`Error::TermLost`] if the loss of this fence has caused it.
     fn explain(&self, error: Error) -> Error {
-        let has_failed = matches!(error.op(), Some(OpError::GuardFailed { path, .. }) if *path == self.znode.path);
+        let has_failed = match error.op() {
+            Some(OpError::GuardFailed { path, .. }) => *path == self.znode.path,
+            _ => false,
+        };
         if !has_failed && !error.is_session_lost() {
             return error;
         }

@@ -79,7 +79,10 @@ impl Node {
     ///
     /// An invalid frame is rejected and counted, and its content is not applied. The node may still
     /// answer the sender, and a frame from an existing cluster can keep an empty node from
-    /// bootstrapping. The caller only needs to log the error.
+    /// bootstrapping.
+    ///
+    /// **Do not end the loop at an error.** A healthy cluster causes some, as after the restart of
+    /// a peer. The node itself reports a peer whose frames it keeps rejecting.
     ///
     /// # Errors
     ///

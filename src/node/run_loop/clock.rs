@@ -119,8 +119,8 @@ impl Node {
     /// [`ready`](Self::ready), and at the latest after the [`timeout`](Self::timeout).
     ///
     /// A call before the next tick is due does not count as a tick, and shortens no timeout. If the
-    /// node has input, the tick takes place at the end of the drain. [`Now::mono`] must advance from
-    /// one call to the next, also in a test, so do not round it; see [`Mistake::FrozenClock`].
+    /// node has input, the tick takes place at the end of the drain. [`Now::mono`] must advance
+    /// from one call to the next, also in a test, so do not round it; see [`Mistake::FrozenClock`].
     ///
     /// A loop that was delayed calls this once, and does not replay the missed ticks. Raft's timers
     /// make up for them, unless the gap is so long that the process was probably paused. Leases age
@@ -159,9 +159,12 @@ impl Node {
 
     /// Runs the tick that has waited for the end of a drain. Returns whether there was one.
     pub(in crate::node) fn run_postponed_tick(&mut self) -> bool {
-        let may_tick = !self.is_blocked();
-        let postponed = self.tick_schedule.postponed.take_if(|_| may_tick);
-        postponed.map(|now| self.run_tick(now)).is_some()
+        if self.is_blocked() {
+            return false;
+        }
+        let Some(now) = self.tick_schedule.postponed.take() else { return false };
+        self.run_tick(now);
+        true
     }
 
     /// Returns how long the loop may sleep after `now`, unless a message arrives or it has a call
@@ -181,10 +184,14 @@ impl Node {
             return Err(ended.clone());
         }
         let interval = self.config.tick_interval;
+        let earliest = self.tick_schedule.earliest;
         let next_tick = if self.is_blocked() {
             now.mono.saturating_add(interval)
+        } else if earliest > self.clock.now.mono {
+            earliest
         } else {
-            self.tick_schedule.earliest
+            // Another tick would count at once, as after the first, but the node needs none.
+            self.clock.now.mono.saturating_add(interval)
         };
         let next_loss = calls.map_or(Duration::MAX, |calls| calls.next_loss());
         Ok(next_tick.min(next_loss).saturating_sub(now.mono).min(interval * 2))

@@ -96,7 +96,7 @@ impl Node {
         self.with_calls(|calls, node| {
             has_news |= calls.route(&mut ready.outputs, node);
             // The last outputs have precise errors, so the calls end only after them.
-            if let Some(ended) = node.ended.as_ref().filter(|_| node.drain.outputs.is_empty()) {
+            if let (Some(ended), true) = (&node.ended, node.drain.outputs.is_empty()) {
                 calls.end(node, &ended.to_string());
             }
             ready.events = calls.take_events();

@@ -246,7 +246,8 @@ impl Pipeline {
             if matches!(term.session().state(client), LeaseState::Held { .. }) {
                 return;
             }
-            let (term, refusal) = (term.clone(), None);
+            let term = term.clone();
+            let refusal = None;
             let lost =
                 self.writes.fail(position, |_, is_in_flight| term.lost(is_in_flight, refusal));
             self.resolve(lost, wakers);

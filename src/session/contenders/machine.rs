@@ -51,8 +51,8 @@ impl Machine {
         }
     }
 
-    /// Returns the session of a contender that has yet to get its znode. `Joins` limits the number of
-    /// such contenders in each session.
+    /// Returns the session of a contender that has yet to get its znode. `Joins` limits the number
+    /// of such contenders in each session.
     pub(super) fn joining_in(&self) -> Option<SessionId> {
         match self {
             Self::Contender(contention) if contention.contender.is_joining() => {

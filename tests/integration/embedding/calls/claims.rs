@@ -69,7 +69,7 @@ fn a_paused_holder_holds_nothing_even_before_its_next_tick() {
     cluster.ask(2, |node| node.lock("/lock"));
     let now = cluster.time();
     assert_eq!((cluster.held(1, lock), cluster.node(1).held_lease(lease, now)), (None, None));
-    assert_eq!(cluster.node(1).timeout(now), Ok(Duration::ZERO));
+    assert!(Node::timeout(cluster.node(1), now).unwrap().is_zero());
     cluster.paused.clear();
     cluster.step();
     assert!(cluster.has_event(lock) && cluster.has_event(lease));
@@ -182,7 +182,7 @@ fn a_lease_lasts_until_it_is_released_revoked_or_cut_off() {
 
         match end {
             "released" => cluster.node(1).release(call),
-            "revoked" => cluster.apply(Op::Revoke { lease }),
+            "revoked" => _ = cluster.node(1).txn(Op::Revoke { lease }.into()).unwrap(),
             _ => _ = cluster.cut_off.insert(1),
         }
         let expected =

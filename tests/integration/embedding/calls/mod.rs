@@ -107,7 +107,7 @@ impl Cluster {
                 && !self.cut_off.contains(&to)
                 && !self.paused.contains(&to)
             {
-                self.node(to).step(id(from), bytes).unwrap();
+                let _ = self.node(to).step(id(from), bytes);
             }
         }
         let now = self.time();

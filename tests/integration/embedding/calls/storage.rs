@@ -59,9 +59,8 @@ fn a_directory_is_compacted_and_opens_again() {
     let (mut node, mut disk) = open().unwrap();
     node.get("/large").unwrap();
     let events = next_events(&mut node, &mut disk, &mut now);
-    assert!(
-        matches!(&events[..], [Event::Value { znode: Some((data, _)), .. }] if data[0] == 799_u32 as u8)
-    );
+    let [Event::Value { znode: Some((data, _)), .. }] = &events[..] else { panic!("{events:?}") };
+    assert_eq!(data[0], 799_u32 as u8);
 }
 
 #[test]

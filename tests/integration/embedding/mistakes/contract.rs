@@ -40,7 +40,10 @@ fn a_loop_whose_every_tick_follows_an_input_keeps_its_time() {
         nodes.node(0).tick(now).unwrap();
         nodes.drain(0);
     }
-    let has_expired = |output: &Output| matches!(output, Output::Detached { session: ended, .. } if *ended == session);
+    let has_expired = |output: &Output| match output {
+        Output::Detached { session: ended, .. } => *ended == session,
+        _ => false,
+    };
     assert!(nodes.members[0].outputs.iter().any(has_expired));
     assert_eq!(nodes.node(0).status().mistakes, []);
 }

@@ -160,7 +160,7 @@ fn run_relay<C: Coordination>(id: NodeId, fleet: &Fleet, panel: &Panel) -> Resul
         );
 
         let timeout = cluster.drive(&mut send)?;
-        socket.set_read_timeout(Some(timeout.max(Duration::from_micros(1))))?;
+        socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
         socket.set_nonblocking(timeout.is_zero())?;
         while let Ok((length, source)) = socket.recv_from(&mut buffer) {
             let from = addresses.iter().find(|(_, address)| **address == source);

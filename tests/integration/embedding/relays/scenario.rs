@@ -3,6 +3,8 @@
 
 use std::thread::JoinHandle;
 
+use testkit::wait::DEADLINE;
+
 use super::*;
 
 struct Scenario {
@@ -33,7 +35,7 @@ impl Scenario {
             ids.iter().map(|id| this.relays[id].0.seen.lock().unwrap().clone()).collect()
         };
         let (started, first) = (Instant::now(), look(self));
-        while started.elapsed() < Duration::from_secs(40) {
+        while started.elapsed() < DEADLINE {
             if let Some((&id, _)) = self.relays.iter().find(|(_, relay)| relay.1.is_finished()) {
                 self.crash(id)?;
             }
