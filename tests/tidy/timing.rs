@@ -7,7 +7,7 @@
 use crate::{Finding, source::Source};
 
 /// Files in the directories of tests that may measure time, with the reason.
-const EXEMPT: [(&str, &str); 11] = [
+const EXEMPT: [(&str, &str); 12] = [
     ("anchors/tests/bucket/", "tokio's clock is paused"),
     ("examples/embedding/tests/many_hosts.rs", "tokio's clock is paused"),
     ("examples/embedding/tests/simulation.rs", "turmoil's clock is virtual"),
@@ -15,6 +15,7 @@ const EXEMPT: [(&str, &str); 11] = [
     ("tests/etcd/", "a program"),
     ("tests/fixtures/bench/", "benchmarks"),
     ("tests/fixtures/restarts.rs", "it reports a time to a benchmark"),
+    ("tests/integration/embedding/calls/", "time is virtual"),
     ("tests/platforms/", "a program"),
     ("tests/programs/member/", "a program"),
     ("tests/programs/service/src/", "a program"),

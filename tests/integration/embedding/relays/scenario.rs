@@ -35,7 +35,8 @@ impl Scenario {
             ids.iter().map(|id| this.relays[id].0.seen.lock().unwrap().clone()).collect()
         };
         let (started, first) = (Instant::now(), look(self));
-        while started.elapsed() < DEADLINE {
+        loop {
+            assert!(started.elapsed() < DEADLINE, "{step}: {:#?}", look(self));
             if let Some((&id, _)) = self.relays.iter().find(|(_, relay)| relay.1.is_finished()) {
                 self.crash(id)?;
             }
@@ -60,7 +61,6 @@ impl Scenario {
             }
             thread::sleep(Duration::from_millis(20));
         }
-        Err(format!("{step}: {:#?}", look(self)).into())
     }
 }
 
