@@ -16,11 +16,13 @@ pub(super) struct Leases {
     by_call: ByNumber<LeaseCall>,
     /// The calls whose lease was granted so late that it must be renewed before it can be reported.
     unconfirmed: Vec<u64>,
+    /// The calls whose grant was refused for now, as by a full disk, and waits for the next tick.
+    delayed: Vec<u64>,
 }
 
 struct LeaseCall {
     ttl: Duration,
-    /// `None` while the write that grants it is unresolved.
+    /// `None` while the write that grants it is unresolved or delayed.
     granted: Option<Granted>,
     /// Whether the application counts as the holder.
     is_held: bool,
@@ -71,6 +73,7 @@ impl Calls {
             (Ok(Written { outcome: Outcome::Granted { lease, ttl }, .. }), Some(session)) => {
                 (lease, ttl, session)
             }
+            (Err(error), _) if error.is_transient() => return self.leases.delayed.push(call),
             (result, _) => {
                 self.leases.by_call.remove(&call);
                 let error = result.err().unwrap_or_else(Error::unexpected_write_response);
@@ -114,6 +117,15 @@ impl Calls {
     pub(super) fn tick_leases(&mut self) {
         for call in mem::take(&mut self.leases.unconfirmed) {
             self.confirm_lease(call);
+        }
+        for call in mem::take(&mut self.leases.delayed) {
+            let LeaseCall { ttl, release, .. } = self.leases.by_call[&call];
+            if release == Release::Started {
+                self.finish_lease_release(call);
+            } else {
+                let position = self.next_number();
+                self.queue_write(position, call, WriteKind::Grant(ttl));
+            }
         }
     }
 

@@ -56,6 +56,14 @@ fn zookeeper_clients_share_the_lock_of_the_others() {
 
 #[test]
 #[ignore = "slow"]
+fn the_calls_of_nodes_outlast_full_disks() {
+    let faults = Faults::none().every(FaultKind::FullDisk, Duration::from_secs(1));
+    let swarm = Swarm { node_calls: Some(true), faults, harsh_world: false, ..swarm() };
+    assert!(total(swarm, |report| report.acquired) > 0);
+}
+
+#[test]
+#[ignore = "slow"]
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
         node::{Node, ReadOp},
