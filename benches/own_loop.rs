@@ -27,7 +27,7 @@ use fixtures::bench::{disk, measure::percentile, members};
 use mio::{Events, Interest, Poll, Token, net::UdpSocket};
 use quorate::{
     Bytes, ClusterId, Config, Host, NodeId, Service,
-    client::{Completion, Written},
+    client::Completion,
     disk::Disk,
     driver::SystemClock,
     node::{Event, Message, Node},
@@ -76,7 +76,8 @@ fn run() -> Outcome {
         let (passes, messages) = cluster.rest();
         let ticks = 3 * (REST.div_duration_f64(TICK) as u64 + 1);
         println!(
-            "{name}: {ratio:.2} times as long; at rest, {passes} passes for {ticks} ticks and {messages} messages"
+            "{name}: {ratio:.2} times as long; at rest, {passes} passes for {ticks} ticks and \
+             {messages} messages"
         );
         is_met &= ratio <= RATIO_MAX && passes <= ticks + messages;
     }
@@ -245,7 +246,7 @@ impl Api for OnNode {
     }
 }
 
-struct OnHost(Host, Service, Option<Completion<Written>>);
+struct OnHost(Host, Service, Option<Completion<()>>);
 
 impl Api for OnHost {
     fn open(config: Config, dir: &Path, waker: Waker) -> Outcome<Self> {

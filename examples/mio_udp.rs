@@ -109,6 +109,7 @@ struct Process(Child);
 
 impl Process {
     /// Starts a server, which sends its number to `leaders` whenever it has published its route.
+    #[expect(clippy::disallowed_methods, reason = "a thread reads the output of each server")]
     fn start(number: usize, arguments: &[String], leaders: Sender<usize>) -> Result<Self> {
         let mut command = Command::new(env::current_exe()?);
         let mut child = command.args(arguments).stdout(Stdio::piped()).spawn()?;
@@ -130,7 +131,6 @@ impl Drop for Process {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "it waits in real time")]
 fn demonstrate() -> Result {
     let data = tempfile::tempdir()?;
     let sockets = [(); 3].map(|()| std::net::UdpSocket::bind("127.0.0.1:0"));

@@ -240,7 +240,11 @@ impl Server {
             (Call::Leader, Event::Leader { .. }) => false,
             (Call::Read, Event::Value { .. } | Event::Loaded { .. })
             | (
-                Call::Read | Call::Write | Call::Claim { path: "/only", fence: None, .. },
+                Call::Read
+                | Call::Write
+                | Call::Lease
+                | Call::Claim { path: "/only", fence: None, .. }
+                | Call::Claim { is_released: true, .. },
                 Event::Failed { .. },
             )
             | (

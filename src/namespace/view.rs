@@ -251,7 +251,8 @@ impl View {
     }
 
     /// Returns the path, data and stat of the znode at `root` and of its descendants, each after
-    /// its parent. It skips those that the caller may not read, and is empty if `root` is missing.
+    /// its parent. It skips those that the caller may not read with their descendants, and is empty
+    /// if `root` is missing.
     ///
     /// # Errors
     ///

@@ -43,8 +43,9 @@
 //! ```
 //!
 //! Each server builds its `config` with [`Config::founding`]. Empty founders wait until one of them
-//! gets a call of [`Node::found`]. [The manual](crate::manual::embedding) has the rules for the
-//! transport and the clock, and compares the node with a [`Host`](crate::driver::Host).
+//! gets a call of [`Node::found`], and then a few seconds more. [The
+//! manual](crate::manual::embedding) has the rules for the transport and the clock, and compares
+//! the node with a [`Host`](crate::driver::Host).
 //!
 //! The node never panics on input from a peer, a client or a disk. After a fatal error it stops,
 //! and [`Node::timeout`] returns the cause. [`Status::mistakes`] and the log name the mistakes that
@@ -56,7 +57,7 @@
 //! |---|---|
 //! | `RawNode::new` with a `Storage` | [`Disk::open`] with a directory or a `Store` |
 //! | `tick`, on a timer | [`Node::tick`], on every pass; [`Node::timeout`] replaces the timer |
-//! | `step` | [`Node::step`], with the sender and the bytes |
+//! | `step` | [`Node::step`], with the sender and the bytes; go on after an error |
 //! | `has_ready`, `ready` | [`Node::ready`], until it returns `None` |
 //! | `messages`, `persisted_messages` | [`Ready::messages`]; the latter come in a later batch |
 //! | `entries`, `hs`, `snapshot`, `advance`, and compaction | [`Disk::persist`] |

@@ -112,6 +112,7 @@ fn check_locks(client: &Client, root: &str) -> Result<()> {
     let token = held.term().token();
     let fence = held.term().fence();
     let lock = second.lock(&path);
+    #[expect(clippy::disallowed_methods, reason = "a blocking call works in both releases")]
     let waiting = std::thread::spawn(move || lock.acquire().wait());
     held.release().wait()?;
     let next = waiting.join().expect("it does not panic")?;

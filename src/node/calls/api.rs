@@ -132,7 +132,8 @@ impl Node {
         self.claim(ClaimKind::Ephemeral, path.as_ref(), data.into())
     }
 
-    /// Asks for a lease, which the node renews. Put znodes under it with [`Op::PutLeased`].
+    /// Asks for a lease, which the node renews as long as its session lasts. Put znodes under it
+    /// with [`Op::PutLeased`].
     ///
     /// [`Event::Granted`] has its id. The call ends with [`Event::Lost`], or with its
     /// [release](Self::release), which deletes those znodes. The cluster clamps `ttl` to its
@@ -144,8 +145,9 @@ impl Node {
     /// Watches the znode at `path` and its descendants. They need not exist.
     ///
     /// [`Event::Loaded`] has the present state, and [`Event::Changed`] each later transaction, once
-    /// and in order. If this node falls so far behind that it lacks some changes, another `Loaded`
-    /// takes their place. ACLs hide changes as for a [`Watch`](crate::tree::Watch).
+    /// and in order. Another `Loaded` follows if this node falls so far behind that it lacks some
+    /// changes, or if an ACL changes what the caller may read. The call fails if `path` itself is
+    /// or becomes unreadable.
     #[doc(alias("mirror", "subscribe"))]
     pub fn watch_tree(&mut self, path: impl AsRef<str>) -> Result<CallId, Error> {
         self.start_watch(path.as_ref(), Watched::Tree { from: None })
@@ -168,7 +170,7 @@ impl Node {
     ///
     /// The call counts as not held at once, but others get it only after this node's earlier
     /// writes. Its last event is [`Event::Released`], or [`Event::Failed`] if an ACL denies the
-    /// deletion.
+    /// deletion or the request timeout passes. The node still repeats the deletion after that.
     #[doc(alias("unlock", "resign", "revoke", "cancel"))]
     pub fn release(&mut self, call: CallId) {
         self.with_calls(|calls, node| {
@@ -181,22 +183,25 @@ impl Node {
 
     /// Returns the fence of a lock, a leadership or an ephemeral znode, if it is held at `now`.
     ///
-    /// Pass a fresh reading of the clock, so that the answer is right even after a pause of the
-    /// process.
+    /// Pass a fresh reading of the clock that you [`tick`](Self::tick) with, so that the answer is
+    /// right even after a pause of the process. Nothing is held at a time before the last tick.
     #[doc(alias("is_held", "token"))]
     pub fn held(&self, call: CallId, now: Now) -> Option<Fence> {
-        let calls = self.running_calls()?;
+        let calls = self.calls_at(now)?;
         calls.held(calls.number_of(call)?, now.mono).cloned()
     }
 
     /// Like [`held`](Self::held), for a lease.
     pub fn held_lease(&self, call: CallId, now: Now) -> Option<LeaseId> {
-        let calls = self.running_calls()?;
+        let calls = self.calls_at(now)?;
         calls.held_lease(calls.number_of(call)?, now.mono)
     }
 
-    fn running_calls(&self) -> Option<&Calls> {
-        if self.ended.is_none() { self.calls.as_deref() } else { None }
+    /// Returns the calls, unless nothing can be held at `now`.
+    fn calls_at(&self, now: Now) -> Option<&Calls> {
+        let calls = self.calls.as_deref()?;
+        // A time before the last tick is stale or from another clock, and proves nothing.
+        (self.ended.is_none() && now.mono >= calls.routes.now).then_some(calls)
     }
 
     fn claim(&mut self, kind: ClaimKind, path: &str, data: Bytes) -> Result<CallId, Error> {

@@ -68,6 +68,10 @@ impl Claims {
     pub(super) fn len(&self) -> usize {
         self.by_call.len()
     }
+
+    pub(super) fn contains(&self, call: u64) -> bool {
+        self.by_call.contains_key(&call)
+    }
 }
 
 impl Calls {
@@ -87,6 +91,14 @@ impl Calls {
     pub(super) fn held(&self, call: u64, now: Duration) -> Option<&Fence> {
         let fence = self.claims.by_call.get(&call)?.fence.as_ref()?;
         (now < self.session_deadline()).then_some(fence)
+    }
+
+    /// Returns whether the write that creates the ephemeral znode of `call` is unresolved.
+    pub(super) fn is_creating(&self, call: u64) -> bool {
+        self.claims
+            .by_call
+            .get(&call)
+            .is_some_and(|claim| matches!(claim.attempt, Attempt::Creating))
     }
 
     pub(super) fn claim_may_start(&mut self, call: u64) {
@@ -138,9 +150,6 @@ impl Calls {
         self.claims.by_runner.insert(runner, call);
         let claim = self.claims.by_call.get_mut(&call).expect("the caller has found it");
         claim.attempt = Attempt::Running(runner);
-        if claim.release == Release::Started {
-            self.runners.release(runner);
-        }
     }
 
     pub(super) fn ephemeral_created(&mut self, call: u64, result: Result<Written, Error>) {
@@ -194,7 +203,7 @@ impl Calls {
             (Release::Started, Ok(())) => self.finish_claim_release(call),
             (_, Err(error)) => {
                 self.claims.by_call.remove(&call);
-                self.fail(call, error.op().cloned().map_or(error, Error::NotReleased));
+                self.fail(call, error);
             }
         }
     }
@@ -266,10 +275,9 @@ impl Calls {
         let Some(claim) = self.claims.by_call.get_mut(&call) else { return };
         claim.release = Release::Started;
         match claim.attempt {
-            Attempt::None => self.finish_claim_release(call),
-            // The result of the write continues the release.
-            Attempt::Creating => {}
             Attempt::Running(runner) => self.runners.release(runner),
+            Attempt::None => self.finish_claim_release(call),
+            Attempt::Creating => debug_assert!(false, "a release waits for the creation"),
         }
     }
 

@@ -48,7 +48,7 @@ pub enum Event {
         /// The call.
         call: CallId,
         /// The whole tree. It keeps its znodes in memory until it is dropped.
-        view: View,
+        view: Box<View>,
     },
     /// A transaction has changed a [watched](Node::watch_tree) subtree.
     Changed {
@@ -104,7 +104,8 @@ pub enum Event {
         error: Error,
     },
     /// The node's session has ended, with the ephemeral znodes that transactions have created in
-    /// it. The node opens another one when a call needs it.
+    /// it. A node without a quorum learns of that only later. It opens another session when a call
+    /// needs one.
     SessionEnded {
         /// The reason.
         cause: Detach,

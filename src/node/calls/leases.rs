@@ -40,6 +40,10 @@ impl Leases {
     pub(super) fn len(&self) -> usize {
         self.by_call.len()
     }
+
+    pub(super) fn contains(&self, call: u64) -> bool {
+        self.by_call.contains_key(&call)
+    }
 }
 
 impl Calls {

@@ -17,7 +17,11 @@ mod routing;
 mod watches;
 mod writes;
 
-use std::{collections::HashMap, mem, time::Duration};
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    mem,
+    time::Duration,
+};
 
 use foldhash::fast::FixedState;
 use slog::{Logger, warn};
@@ -50,6 +54,10 @@ pub(in crate::node) struct Calls {
     claims: Claims,
     leases: Leases,
     watches: Watches,
+    /// The releases that may be unfinished, with their deadlines, earliest first.
+    releases: VecDeque<(Duration, u64)>,
+    /// The releases that have timed out for the application, and go on without an event.
+    overdue_releases: HashSet<u64, FixedState>,
     /// The events that the application has yet to take.
     events: Vec<Event>,
     last_number: u64,
@@ -115,6 +123,8 @@ impl Calls {
             claims: Claims::default(),
             leases: Leases::default(),
             watches: Watches::default(),
+            releases: VecDeque::new(),
+            overdue_releases: HashSet::default(),
             events: Vec::new(),
             last_number: 0,
             boot_nonce: node.admission.incarnation().boot.nonce,
@@ -145,6 +155,22 @@ impl Calls {
             self.finish_write(overdue, node);
         }
         self.expire_reads(&|| explain(RequestError::TimedOut.into()));
+        self.expire_releases();
+    }
+
+    /// Fails the releases whose deadline has passed, so that a loop without a quorum can end.
+    fn expire_releases(&mut self) {
+        while let Some(&(at, call)) = self.releases.front() {
+            let is_unfinished = self.claims.contains(call) || self.leases.contains(call);
+            if is_unfinished {
+                if at > self.elapsed {
+                    return;
+                }
+                self.fail(call, Error::timed_out());
+                self.overdue_releases.insert(call);
+            }
+            self.releases.pop_front();
+        }
     }
 
     /// Sends the keep-alives that are due, and schedules the retries.
@@ -207,6 +233,7 @@ impl Calls {
     fn release(&mut self, call: u64, node: &mut Node) {
         if self.request_claim_release(call) || self.request_lease_release(call) {
             self.queue_release(call);
+            self.releases.push_back((self.elapsed.saturating_add(self.request_timeout), call));
         } else {
             self.release_watch(call, node);
         }
@@ -234,7 +261,10 @@ impl Calls {
 
     /// Queues the event that `event` makes for a call.
     fn emit(&mut self, call: u64, event: impl FnOnce(CallId) -> Event) {
-        self.events.push(event(self.id(call)));
+        // The only event after a release is its result.
+        if !self.overdue_releases.remove(&call) {
+            self.events.push(event(self.id(call)));
+        }
     }
 
     fn fail(&mut self, call: u64, error: Error) {

@@ -98,6 +98,8 @@ impl Calls {
                 Step::Read(call) => {
                     self.order.reads.contains_key(&call) && is_earlier(self.writes.oldest())
                 }
+                // A later call for the same path must follow the delete, which needs that result.
+                Step::Release(call) if self.is_creating(call) => true,
                 Step::StartClaim(_) | Step::Release(_) => {
                     self.order.begun_reads > 0 || is_earlier(self.writes.oldest_unsent())
                 }
@@ -145,9 +147,7 @@ impl Calls {
             Ok(ReadOutcome::Node { data, stat }) => {
                 self.emit(call, |call| Event::Value { call, znode: Some((data, stat)) });
             }
-            Ok(ReadOutcome::View(view)) => {
-                self.emit(call, |call| Event::Loaded { call, view: *view })
-            }
+            Ok(ReadOutcome::View(view)) => self.emit(call, |call| Event::Loaded { call, view }),
             Ok(_) => self.fail(call, Error::unexpected_read_response()),
             Err(error) if error.is_no_node() => {
                 self.emit(call, |call| Event::Value { call, znode: None });

@@ -46,7 +46,7 @@ impl Owners for CallOwners {
 
 impl Calls {
     /// Handles the removals of claims, and then the outputs that belong to calls. Returns whether
-    /// there were any removals.
+    /// the calls may have work that no output has announced.
     pub(in crate::node) fn route(&mut self, outputs: &mut Vec<Output>, node: &mut Node) -> bool {
         // This is a safety rule: a renewal must not extend a claim that was removed before it.
         let updates = node.claims.take_updates(|watch| self.routes.watch_owner(watch).is_some());
@@ -65,7 +65,8 @@ impl Calls {
                 outputs.push(output);
             }
         }
-        !updates.is_empty()
+        let has_restarted = self.restart_outdated_watches(node);
+        has_restarted || !updates.is_empty()
     }
 
     /// Returns whether a request was made for a call.

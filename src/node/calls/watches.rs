@@ -12,7 +12,7 @@ use crate::{
     id::{Lineage, Zxid},
     namespace::View,
     node::Node,
-    op::{self, Detail, Filter, List, OpError},
+    op::{self, Detail, EventKind, Filter, List, OpError},
     path::Path,
     recipes::layout::first_in_queue,
     request::{Caller, Disposition, ReadOp, RequestError, SubmitError, Watch, WatchId},
@@ -26,6 +26,8 @@ pub(super) struct Watches {
     due: Vec<u64>,
     /// The calls that the node has refused, which become due at the next tick.
     delayed: Vec<u64>,
+    /// The watches whose caller may now read other znodes than their events have shown.
+    outdated: Vec<WatchId>,
     /// The zxid at which all leaders were last looked up.
     checked_at: Zxid,
 }
@@ -123,6 +125,10 @@ impl Calls {
                 Some(armed) => armed?,
             };
             self.routes.watch(armed.id, WatchOwner::Call(call));
+            if matches!(state.watched, Watched::Tree { .. }) {
+                // The first report is about the root, which is checked below.
+                node.watches.report_access(armed.id, &node.namespace);
+            }
             state.armed = Some((armed.id, view.lineage()));
         }
 
@@ -132,7 +138,7 @@ impl Calls {
                 // A subtree that the ACL hides would otherwise look empty, and never change.
                 drop(view.subtree(&state.path).map_err(RequestError::Op)?);
                 if is_new {
-                    self.emit(call, |call| Event::Loaded { call, view });
+                    self.emit(call, |call| Event::Loaded { call, view: Box::new(view) });
                 }
             }
             Watched::Leader { reported } => {
@@ -158,10 +164,29 @@ impl Calls {
             Some(&WatchCall {
                 watched: Watched::Tree { .. }, armed: Some((_, lineage)), ..
             }) => {
+                // A znode that becomes readable can reveal descendants that have no event.
+                if changes.iter().any(|change| change.kind == EventKind::AclChanged) {
+                    self.watches.outdated.push(watch);
+                }
                 self.emit(call, |call| Event::Changed { call, position: (lineage, zxid), changes });
             }
             _ => self.watches.make_due(call),
         }
+    }
+
+    /// Restarts the watches for which an ACL has hidden or revealed znodes. Returns whether there
+    /// were any.
+    pub(super) fn restart_outdated_watches(&mut self, node: &mut Node) -> bool {
+        let is_own = |watch| self.routes.watch_owner(watch).is_some();
+        let mut outdated = node.watches.take_reported(is_own);
+        outdated.append(&mut self.watches.outdated);
+        for &watch in &outdated {
+            if let Some(&WatchOwner::Call(call)) = self.routes.watch_owner(watch) {
+                self.routes.unwatch(watch, node);
+                self.watch_ended(call);
+            }
+        }
+        !outdated.is_empty()
     }
 
     /// Starts a watch again from the present state, because it may have missed changes.

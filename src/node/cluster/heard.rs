@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// On the leader, returns the number of entries that each peer has not acknowledged.
-    #[cfg(any(feature = "metrics", feature = "sim"))]
+    #[cfg(any(feature = "metrics", all(feature = "sim", quorate_dev)))]
     pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
         let last = self.consensus.last_index();
         let mut lags = BTreeMap::new();

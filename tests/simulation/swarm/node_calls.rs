@@ -200,7 +200,7 @@ impl NodeCalls {
                 (node.put(own, data)?, Request::OwnPut)
             }
             _ => {
-                let held = self.lasting.values().filter_map(|lasting| {
+                let mut held = self.lasting.values().filter_map(|lasting| {
                     match (lasting.kind, &lasting.fence) {
                         (Kind::Claim(index), Some(fence)) => {
                             Some((RESOURCES[index], fence.clone()))
@@ -208,7 +208,7 @@ impl NodeCalls {
                         _ => None,
                     }
                 });
-                let Some((resource, fence)) = self.stale.take().or(held.last()) else {
+                let Some((resource, fence)) = self.stale.take().or(held.next_back()) else {
                     return Ok(());
                 };
                 let set = Op::Set { path: resource.written.parse()?, data, version: None };
@@ -265,12 +265,12 @@ impl NodeCalls {
             {
                 self.leader_token = token;
             }
-            (_, Event::Released { .. }) if lasting.release_at.is_none() => {
+            (_, Event::Released { .. } | Event::Failed { .. }) if lasting.release_at.is_none() => {
                 _ = self.lasting.remove(&call)
             }
             (Kind::Ephemeral, Event::Failed { .. })
             | (_, Event::Failed { error: Error::Closed { .. }, .. })
-                if !lasting.is_held || lasting.release_at.is_none() =>
+                if !lasting.is_held =>
             {
                 self.lasting.remove(&call);
             }

@@ -197,8 +197,10 @@ struct World {
     /// The number of messages that members have sent to the client, including lost ones.
     responses: u64,
     /// The replies of the present turns to the client, each with its sender.
-    replies: (mpsc::Sender<(NodeId, Bytes)>, mpsc::Receiver<(NodeId, Bytes)>),
+    replies: (mpsc::Sender<Reply>, mpsc::Receiver<Reply>),
 }
+
+type Reply = (NodeId, Bytes);
 
 #[derive(Clone)]
 struct Packet {

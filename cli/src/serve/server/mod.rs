@@ -138,7 +138,7 @@ impl Server<'_> {
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         // This runs the supervisor's membership changes, one at a time.
         let mut membership = Controller::new(client.clone());
-        let monitor = quorate::internal::zookeeper::monitor(&listener);
+        let monitor = quorate::internal::zookeeper::monitor(listener);
         // The request for a status is kept across turns, so that a member that hangs gets only one,
         // and the loop still notices `stop`.
         let mut pending = None;

@@ -63,6 +63,14 @@ impl Watches {
         self.access_reports.pop_front()
     }
 
+    /// Takes the reports for the watches that meet `condition`, and returns those watches.
+    pub(crate) fn take_reported(&mut self, condition: impl Fn(WatchId) -> bool) -> Vec<WatchId> {
+        let watches = self.access_reports.iter().map(|&(watch, _)| watch);
+        let reported = watches.filter(|&watch| condition(watch)).collect();
+        self.access_reports.retain(|&(watch, _)| !condition(watch));
+        reported
+    }
+
     pub(crate) fn has_access_reports(&self) -> bool {
         !self.access_reports.is_empty()
     }

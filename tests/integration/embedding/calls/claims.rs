@@ -69,6 +69,11 @@ fn a_paused_holder_holds_nothing_even_before_its_next_tick() {
     cluster.ask(2, |node| node.lock("/lock"));
     let now = cluster.time();
     assert_eq!((cluster.held(1, lock), cluster.node(1).held_lease(lease, now)), (None, None));
+    assert_eq!(
+        cluster.node(1).held(lock, Now { mono: STEP, ..now }),
+        None,
+        "that is another clock"
+    );
     assert!(Node::timeout(cluster.node(1), now).unwrap().is_zero());
     cluster.paused.clear();
     cluster.step();
@@ -114,7 +119,7 @@ fn a_holder_whose_znode_is_deleted_loses_the_lock_and_a_waiter_joins_again() {
 }
 
 #[test]
-fn a_release_during_a_long_partition_leaves_no_znode() {
+fn a_release_during_a_long_partition_times_out_and_leaves_no_znode() {
     for steps_before_release in [0, 2] {
         let mut cluster = Cluster::ready();
         cluster.node(1).set_session_ttl(120 * SECOND).unwrap();
@@ -132,9 +137,10 @@ fn a_release_during_a_long_partition_leaves_no_znode() {
         cluster.run(25 * SECOND);
         cluster.cut_off.clear();
         for call in calls {
-            assert_eq!(cluster.event(call), Event::Released { call });
+            assert!(cluster.has_event(call) && cluster.failure(call).outcome_unknown());
         }
-        assert_eq!(cluster.children("/lock"), 0);
+        cluster.run(5 * SECOND);
+        assert_eq!((cluster.children("/lock"), &cluster.events[..]), (0, &[][..]));
     }
 }
 
@@ -149,7 +155,7 @@ fn an_acl_that_denies_a_lock_or_its_release_fails_the_call() {
     assert!(is_denied(&cluster.failure(refused)));
     assert!(cluster.log.text().contains("a call has failed, and is not repeated"));
     cluster.node(1).release(holder);
-    assert!(matches!(cluster.failure(holder), Error::NotReleased(_)));
+    assert!(is_denied(&cluster.failure(holder)));
 }
 
 #[test]
@@ -166,6 +172,19 @@ fn an_ephemeral_znode_has_one_owner() {
     cluster.node(1).release(first);
     assert_eq!(cluster.event(first), Event::Released { call: first });
     assert_eq!(cluster.value(2, "/nodes/n1"), None);
+}
+
+#[test]
+fn an_ephemeral_znode_can_be_created_again_right_behind_its_release() {
+    for steps_before_release in 0..8 {
+        let mut cluster = Cluster::ready();
+        let first = cluster.node(1).create_ephemeral("/own", "first").unwrap();
+        cluster.run(steps_before_release * STEP);
+        cluster.node(1).release(first);
+        let second = cluster.node(1).create_ephemeral("/own", "second").unwrap();
+        cluster.acquired(second);
+        assert_eq!(cluster.value(2, "/own").unwrap(), "second");
+    }
 }
 
 #[test]

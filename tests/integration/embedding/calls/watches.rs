@@ -94,6 +94,21 @@ fn a_watch_shows_nothing_that_an_acl_hides() {
 }
 
 #[test]
+fn a_watch_starts_again_when_an_acl_hides_or_reveals_znodes() {
+    let mut cluster = Cluster::ready();
+    cluster.put("/w/part/child", "");
+    let watch = cluster.node(1).watch_tree("/w").unwrap();
+    assert_eq!(cluster.loaded(watch).len(), 3);
+    cluster.restrict("/w/part", Rights::WRITE);
+    assert_eq!(cluster.loaded(watch).len(), 1);
+    cluster.restrict("/w/part", Rights::READ);
+    assert!(matches!(cluster.event(watch), Event::Changed { .. }));
+    assert_eq!(cluster.loaded(watch).len(), 3);
+    cluster.restrict("/w", Rights::WRITE);
+    assert!(is_denied(&cluster.failure(watch)));
+}
+
+#[test]
 fn a_follower_learns_of_each_leader_and_of_its_new_value() {
     let mut cluster = Cluster::ready();
     let call = cluster.node(0).follow_leader("/leader").unwrap();

@@ -121,7 +121,7 @@ fn run_relay<C: Coordination>(id: NodeId, fleet: &Fleet, panel: &Panel) -> Resul
     let mut cluster =
         C::open(config, &fleet.root.join(id.to_string()), Arc::new(Bell(bell)).into())?;
     let mut send = |to: NodeId, bytes: Bytes| {
-        if !panel.cut_off.load(SeqCst) && random() % 50 != 0 {
+        if !panel.cut_off.load(SeqCst) && !random().is_multiple_of(50) {
             let _ = socket.send_to(&bytes, addresses[&to]);
         }
     };
