@@ -295,6 +295,20 @@ impl Recovered {
             ));
         }
         let end = self.batch_end(reader, start)?;
+        // If the batch header is unreadable, only the sectors up to its own are known to belong to
+        // the batch.
+        let header_at = start.max(SECTOR as u64);
+        let known_end = end.unwrap_or(header_at + 1);
+        // A damaged sector may have been written.
+        let is_unwritten = |offset: u64| {
+            tail.written.binary_search(&offset).is_err()
+                && tail.damaged.binary_search(&offset).is_err()
+        };
+        // Only an unwritten sector shows that the batch was never acknowledged, and that no other
+        // has followed it. Any damage is then in unused space. The watermark shows that the sync
+        // had completed after all.
+        let is_torn = (start..known_end).step_by(SECTOR).any(is_unwritten);
+        self.is_cut_ambiguous = !is_torn || expected == watermark;
         // Damage that extends beyond one batch is corruption, not an incomplete last write.
         let beyond = match end {
             Some(end) => tail.damaged.iter().find(|offset| **offset >= end),
@@ -302,21 +316,11 @@ impl Recovered {
             // is attributed to it.
             None => tail.damaged.get(1),
         };
-        if let Some(offset) = beyond {
+        if let (Some(offset), true) = (beyond, self.is_cut_ambiguous) {
             return corrupt(format!(
                 "batch {expected} is damaged, and so is byte {offset} outside that batch"
             ));
         }
-        let is_written = |offset: u64| tail.written.binary_search(&offset).is_ok();
-        // If the batch header is unreadable, only the sectors up to its own are known to belong to
-        // the batch.
-        let header_at = start.max(SECTOR as u64);
-        let known_end = end.unwrap_or(header_at + 1);
-        let is_torn = tail.written.is_empty()
-            || (start..known_end).step_by(SECTOR).any(|offset| !is_written(offset));
-        // Only an unwritten sector shows that the batch was never acknowledged. A damaged sector
-        // may have been written, and the watermark shows that the sync had completed.
-        self.is_cut_ambiguous = !tail.damaged.is_empty() || !is_torn || expected == watermark;
         self.cut_sectors = tail.written;
         self.cut_sectors.extend(tail.damaged);
         self.offset = start;

@@ -39,7 +39,7 @@ impl Stamps {
             WrittenBy::Earlier
         } else if (expected..expected.saturating_add(LATER_MAX)).contains(&lsn) {
             WrittenBy::Later
-        } else if stamp == 0 && sector.iter().all(|byte| *byte == 0) {
+        } else if is_blank(sector) {
             WrittenBy::Never
         } else {
             WrittenBy::Damaged
@@ -47,10 +47,17 @@ impl Stamps {
     }
 }
 
+/// Returns whether a sector has only zeros, apart from a flipped bit. A written one has far more
+/// ones, in its stamp alone.
+fn is_blank(sector: &[u8]) -> bool {
+    let mut bytes = sector.iter().filter(|byte| **byte != 0);
+    bytes.next().is_none_or(|byte| byte.is_power_of_two()) && bytes.next().is_none()
+}
+
 /// The batch that wrote a sector, relative to the expected batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WrittenBy {
-    /// None: the sector is all zeros.
+    /// None: the sector is blank.
     Never,
     /// An earlier batch, from before the file was recycled.
     Earlier,

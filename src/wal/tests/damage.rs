@@ -196,6 +196,38 @@ fn a_torn_batch_is_cut_without_suspicion() {
     }
 }
 
+/// Storage rule S4.
+#[test]
+fn damage_behind_the_last_batch_costs_nothing() {
+    let fs = MemoryFs::new();
+    let open = |fs: &MemoryFs| {
+        Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), options(16_384))
+    };
+    let (mut wal, _) = open(&fs).expect("a new store");
+    wal.persist(&installed(At { index: 3, term: 1 }, &[8; 600], Log::Reset)).expect("a sound disk");
+    wal.persist(&entries(4..=4, 1)).expect("a sound disk");
+    drop(wal);
+    let is_segment = |path: &std::path::PathBuf| path.to_string_lossy().contains("wal-");
+    let path = files(&fs).into_iter().filter(is_segment).max().expect("there is a segment");
+    let sound = fs.contents(&path).expect("it is there");
+    let unused = (sound.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(512);
+
+    // One bit in the stamp or the content of the next sector, and any damage to the later ones.
+    let bits = [(unused..unused + 1, 1), (unused + 100..unused + 101, 4)];
+    for (range, byte) in bits.into_iter().chain([(unused + 512..sound.len(), 0x5a)]) {
+        let fork = fs.fork();
+        let mut bytes = sound.clone();
+        bytes[range.clone()].fill(byte);
+        fork.put(&path, &bytes);
+        let (mut wal, restored) = open(&fork).expect("the log is intact");
+        assert_eq!((restored.tail_cut, restored.entries.len()), (false, 1), "{range:?}");
+        wal.persist(&entries(5..=5, 1)).expect("a sound disk");
+        drop(wal);
+        let (_, restored) = open(&fork).expect("the log is intact");
+        assert_eq!((restored.tail_cut, restored.entries.len()), (false, 2), "{range:?}");
+    }
+}
+
 /// Storage rule S5.
 #[test]
 fn a_cut_is_remembered_until_the_node_has_noted_it() {
