@@ -17,7 +17,8 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let found = found.map_err(|error| wrong(explain(&error)))?;
     if found.is_empty() {
-        return Err(wrong("no PEM certificate section found".to_owned()));
+        let why = explain_absence(&text).unwrap_or("no PEM certificate section found");
+        return Err(wrong(why.to_owned()));
     }
     Ok(found)
 }
@@ -28,8 +29,20 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read(path).map_err(wrong)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let is_encrypted = ENCRYPTION_MARKERS.iter().any(|marker| text.contains(marker));
-        wrong(if is_encrypted { ENCRYPTED.to_owned() } else { explain(&error) })
+        let known = if is_encrypted { Some(ENCRYPTED) } else { explain_absence(&text) };
+        wrong(known.map_or_else(|| explain(&error), str::to_owned))
     })
+}
+
+/// Returns the reason why the parser skips the sections that `text` seems to have.
+fn explain_absence(text: &str) -> Option<&'static str> {
+    let is_indented = |line: &str| {
+        line.starts_with(char::is_whitespace) && line.trim_start().starts_with("-----BEGIN")
+    };
+    if text.lines().any(is_indented) {
+        return Some(INDENTED);
+    }
+    text.contains("-----BEGIN TRUSTED CERTIFICATE").then_some(TRUSTED)
 }
 
 /// Describes an error of the parser, whose own text can quote a line, and so a whole key.
@@ -69,6 +82,11 @@ fn read(path: &Path) -> Result<String, String> {
 const ENCRYPTION_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 const ENCRYPTED: &str = "the key is encrypted with a password, which is not supported: decrypt it \
     with `openssl pkey -in FILE -out plain.key`";
+const INDENTED: &str = "the PEM sections are indented, as in a copy from YAML: remove the spaces \
+    at the start of each line";
+const TRUSTED: &str = "the file has sections TRUSTED CERTIFICATE, whose trust settings only \
+    OpenSSL obeys: use the plain bundle, or convert a certificate with `openssl x509 -in FILE -out \
+    plain.pem`";
 const UTF_16: &str = "the file is in UTF-16: save it as ASCII or UTF-8";
 const JKS: &str = "the file is a Java key store, but must be PEM: convert it with `keytool \
     -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12` and `openssl \

@@ -201,6 +201,8 @@ fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     };
     let pem = |label, body| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
     refused(&key, &pem("ENCRYPTED PRIVATE KEY", "AAAA"), "encrypted");
+    refused(&certificate, &format!("  {}", pem("CERTIFICATE", "AAAA")), "indented");
+    refused(&key, &format!("  {}", pem("PRIVATE KEY", "AAAA")), "indented");
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA";
     refused(&key, &pem("RSA PRIVATE KEY", traditional), "encrypted");
     // These keys hold only the object identifier of a curve: P-521, which is not supported, and
@@ -209,6 +211,7 @@ fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     refused(&key, &pem("EC PRIVATE KEY", "BgUrgQQAIw=="), "P-521");
     refused(&key, &pem("EC PRIVATE KEY", "BggqhkjOPQMBBw=="), "public half");
     refused(&certificate, include_str!("version-1.pem"), "version 1");
+    refused(&authorities, &pem("TRUSTED CERTIFICATE", "AAAA"), "TRUSTED CERTIFICATE");
 }
 
 #[test]
