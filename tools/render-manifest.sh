@@ -17,5 +17,6 @@ cat <<'END'
 # manifest".
 END
 # Versions of Helm differ in their blank lines, and in the version of Kubernetes that they assume.
-helm template orders docs/deploy/chart --kube-version 1.34.0 --set image.repository=orders,image.tag=1 |
+helm template orders docs/deploy/chart --kube-version 1.34.0 \
+    --set-string image.repository=orders,image.tag=1 |
     grep -v -e '^# Source: ' -e '^$'

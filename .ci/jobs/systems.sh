@@ -75,8 +75,13 @@ require_seaweedfs() {
 
 # Applies and updates the files in docs/deploy on a control plane that the test starts on loopback.
 kubernetes() {
-    require_kubernetes
+    require_kubernetes helm
     python3 -B tests/deploy/test_kubernetes.py --verbose
+    build_checked --bin quorate
+    cargo build --manifest-path anchors/Cargo.toml --all-features --example orders-founders \
+        --target-dir "$output/anchors"
+    python3 -B tests/deploy/durable.py "$output/anchors/debug/examples/orders-founders" \
+        "$output/checked/quorate" "$output/durable"
 }
 
 # Tests the crate in `anchors`, also against an API server, PostgreSQL, pgbouncer and SeaweedFS.
@@ -113,15 +118,11 @@ providers() {
     .ci/providers.sh
 }
 
-deployment_files() {
-    files docs/deploy tests/deploy .ci/jobs/systems.sh
-}
-
 job systems
 step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
 step deploying --reads code deploying
-step kubernetes --reads deployment_files kubernetes
+step kubernetes --reads code kubernetes
 step anchors --reads code_and_manual anchors
 step anchored-deployment --reads code_and_manual anchored_deployment
 step consumer --reads all_files consumer

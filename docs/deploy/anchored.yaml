@@ -68,6 +68,22 @@ metadata:
     helm.sh/resource-policy: keep
 automountServiceAccountToken: true
 ---
+# The other mode would start an empty cluster. Argo CD cannot look up the release, but it applies
+# this first, and stops when Kubernetes refuses to change it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "orders-mode"
+  labels:
+    app: "orders"
+    app.kubernetes.io/name: "orders"
+    app.kubernetes.io/instance: "orders"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"
+immutable: true
+data:
+  persistence: "false"
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -145,9 +161,9 @@ spec:
   template:
     metadata:
       labels:
-        app: "orders"
-        app.kubernetes.io/name: "orders"
-        app.kubernetes.io/instance: "orders"
+        app: orders
+        app.kubernetes.io/instance: orders
+        app.kubernetes.io/name: orders
       # By default, the cluster autoscaler removes no node on which a pod has an emptyDir.
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: data

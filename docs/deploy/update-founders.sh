@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # update-founders.sh STATEFULSET [KUBECTL_OPTION...]
 #
-# Replaces the outdated pods of founders.yaml one at a time, each only while all others are ready.
+# Replaces the chart's outdated founders one at a time, each only while all others are ready.
 # It evicts them, so the PodDisruptionBudget also orders it with node drains and other updates.
 # It keeps no state, and can be interrupted and repeated. It fails if a pod takes over
 # TIMEOUT_SECONDS (600 by default). Add the longest `Schedule::notice` to that.

@@ -6,6 +6,7 @@ Resources, the spread constraint and network policies are ignored.
 
 import base64
 import math
+import re
 import signal
 import subprocess
 import threading
@@ -89,12 +90,21 @@ class Kubelet:
     def follow_pods(self) -> None:
         while not self.closed.is_set():
             for item in self.watch_pods():
-                known = {pod.name: pod for pod in self.pods}
-                name = item["metadata"]["name"]
-                if name not in known:
-                    self.pods.append(Pod(self, item, self.bind(name)))
+                # A StatefulSet gives a new pod the name of the old one.
+                known = {pod.uid: pod for pod in self.pods}
+                uid = item["metadata"]["uid"]
+                if uid not in known:
+                    self.pods.append(Pod(self, item, self.bind(item["metadata"]["name"])))
+                    self.publish_names()
                 elif "deletionTimestamp" in item["metadata"]:
-                    known[name].mark_terminating()
+                    known[uid].mark_terminating()
+
+    def publish_names(self) -> None:
+        """Takes the place of the DNS of a headless Service."""
+        pods = [pod for pod in self.running() if "subdomain" in pod.spec]
+        names = {f"{pod.name}.{pod.spec['subdomain']}": pod.ip for pod in pods}
+        for pod in self.running() if names else []:
+            pod.sandbox.set_hosts(names)
 
     def watch_pods(self) -> Iterator[Object]:
         """Ends early during an outage of the API server, which leaves the pods running."""
@@ -126,6 +136,7 @@ class Pod:
         self.plane = kubelet.plane
         self.node = node
         self.name: str = item["metadata"]["name"]
+        self.uid: str = item["metadata"]["uid"]
         self.path = f"{kubelet.path}/pods/{self.name}"
         self.spec: Object = item["spec"]
         [self.container] = self.spec["containers"]
@@ -141,6 +152,11 @@ class Pod:
 
         scratch = {volume["name"] for volume in self.spec["volumes"] if "emptyDir" in volume}
         mounts = self.container["volumeMounts"]
+        claims = {
+            volume["name"]: f"{kubelet.namespace}-{volume['persistentVolumeClaim']['claimName']}"
+            for volume in self.spec["volumes"]
+            if "persistentVolumeClaim" in volume
+        }
         self.sandbox = Sandbox(
             self.name,
             boot_id=str(uuid.uuid5(uuid.NAMESPACE_DNS, node)),
@@ -148,6 +164,9 @@ class Pod:
             files=self.account_files() | self.secret_files() | kubelet.files,
             volumes=[mount["mountPath"] for mount in mounts if mount["name"] in scratch],
         )
+        for mount in mounts:
+            if mount["name"] in claims:
+                self.sandbox.attach(claims[mount["name"]], mount["mountPath"])
         self.ip = self.sandbox.ipv6 if kubelet.uses_ipv6 else self.sandbox.ip
         host = f"[{self.ip}]" if kubelet.uses_ipv6 else self.ip
         self.address = f"{host}:{self.port(MEMBER_PORT)}"
@@ -228,7 +247,7 @@ class Pod:
             if "valueFrom" in entry:
                 variables[entry["name"]] = fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
             else:
-                variables[entry["name"]] = entry["value"]
+                variables[entry["name"]] = expand(entry["value"], variables)
         return variables
 
     def start_process(self) -> None:
@@ -239,8 +258,9 @@ class Pod:
         self.is_unhealthy = False
         self.was_killed = False
         self.is_backing_off = False
+        arguments = [expand(word, self.environment()) for word in self.container.get("args", [])]
         program = IMAGES.get(self.container["image"], "service")
-        command = self.sandbox.command(program, *self.container.get("args", []))
+        command = self.sandbox.command(program, *arguments)
         with self.log.open("a") as log:
             self.process = subprocess.Popen(command, env=self.environment(), stdout=log, stderr=log)
         self.starts += 1
@@ -359,6 +379,11 @@ class Probe:
         connection = HTTPConnection(self.ip, self.port, self.spec["timeoutSeconds"])
         status, self.answer = fetch(connection, "GET", self.spec["httpGet"]["path"])
         return status == 200
+
+
+def expand(text: str, variables: dict[str, str]) -> str:
+    """Replaces each $(NAME), as the kubelet does."""
+    return re.sub(r"\$\((\w+)\)", lambda match: variables.get(match[1], match[0]), text)
 
 
 def real_back_offs(stage: int) -> Iterator[int]:

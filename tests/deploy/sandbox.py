@@ -86,6 +86,23 @@ class Sandbox:
             link set eth0 up"""
         run(*self.enter, "ip", "-batch", "-", stdin=inside)
 
+    def attach(self, claim: str, path: str) -> None:
+        """Mounts the volume of a claim, which outlasts the pod."""
+        volume = PODS / claim
+        if not volume.exists():
+            volume.mkdir()
+            os.chown(volume, 0, self.user)
+            volume.chmod(0o2777)
+        target = self.root / path.lstrip("/")
+        run(*self.enter, "mount", "--mkdir", "--bind", str(volume), str(target))
+
+    def set_hosts(self, addresses: dict[str, str]) -> None:
+        etc = self.root / "etc"
+        etc.mkdir(exist_ok=True)
+        (etc / "nsswitch.conf").write_text("hosts: files\n")
+        (etc / "hosts.new").write_text("".join(f"{ip} {name}\n" for name, ip in addresses.items()))
+        (etc / "hosts.new").replace(etc / "hosts")
+
     def command(self, *arguments: str) -> list[str]:
         """Returns a command that becomes the given program, as the pod's user. It needs `PATH`."""
         user = f"--userspec={self.user}:{self.user}"

@@ -21,7 +21,7 @@ CHART = ROOT / "docs/deploy/chart"
 IMAGE = {"image": {"repository": "registry.example/shop", "tag": "1"}}
 SECRET = "0123456789abcdef" * 4
 EVERYTHING = {
-    "image": {"repository": "registry.example/shop", "tag": 20270103, "pullPolicy": "Always"},
+    "image": {"repository": "registry.example/shop", "tag": "20270103", "pullPolicy": "Always"},
     "imagePullSecrets": [{"name": "registry"}],
     "args": ["--verbose"],
     "ports": {"grpc-api": 9090},
@@ -120,7 +120,7 @@ class Chart(unittest.TestCase):
         ]:
             objects = self.objects(IMAGE | values)
             names = {item["metadata"]["name"] for item in objects.values()}
-            self.assertEqual(names, {name, f"{name}-anchor"})
+            self.assertEqual(names, {name, f"{name}-anchor", f"{name}-mode"})
             self.assertEqual(objects["Role"]["rules"][0]["resourceNames"], [name])
             self.assertEqual(objects["RoleBinding"]["subjects"][0]["name"], name)
             self.assertEqual(variables(objects)["LEASE"], name)
@@ -183,7 +183,7 @@ class Chart(unittest.TestCase):
         former = shutil.copytree(CHART, self.plane.directory / "former")
         defaults = former / "values.yaml"
         defaults.write_text(re.sub(r"(outlastOutageSeconds:) \d+", r"\1 300", defaults.read_text()))
-        image = "--set=image.repository=shop,image.tag=1"
+        image = "--set-string=image.repository=shop,image.tag=1"
         own_value = "--set=cluster.outlastOutageSeconds=120"
 
         def run(*command: str) -> str:
@@ -222,7 +222,7 @@ class Chart(unittest.TestCase):
         for values, expected in [
             ({"image": {"tag": "1"}}, "image.repository must be set"),
             ({"image": {"repository": "shop"}}, "image.tag must be set"),
-            ({"image": {"repository": "shop", "tag": 1.1}}, "/image/tag"),
+            ({"image": {"repository": "shop", "tag": 2.0}}, "was read as the number 2"),
             ({"ports": {"http": 65536}}, "/ports/http"),
             ({"ports": {"http": 8080}}, "ports.http and ports.probes are both 8080"),
             ({"cluster": {"recoverAfterSeconds": 19}}, "/cluster/recoverAfterSeconds"),
@@ -304,7 +304,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(self.objects(IMAGE)["NetworkPolicy"]["spec"]["policyTypes"], ["Ingress"])
 
     def test_extra_objects_are_templates(self) -> None:
-        settings = {"apiVersion": "v1", "kind": "ConfigMap"}
+        settings = {"apiVersion": "v1", "kind": "Endpoints"}
         settings["metadata"] = {"name": "{{ .Release.Name }}-settings"}
         text = (
             "apiVersion: v1\nkind: Secret\nmetadata: {name: first}\n---\n"
@@ -312,20 +312,20 @@ class Chart(unittest.TestCase):
         )
         objects = self.objects(IMAGE | {"extraObjects": [settings, text]})
         names = [
-            objects[kind]["metadata"]["name"] for kind in ("ConfigMap", "Secret", "LimitRange")
+            objects[kind]["metadata"]["name"] for kind in ("Endpoints", "Secret", "LimitRange")
         ]
         self.assertEqual(names, ["shop-settings", "first", "shop"])
 
     def test_any_marker_separates_extra_objects(self) -> None:
-        documents = [f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {n}}}\n" for n in "ab"]
+        documents = [f"apiVersion: v1\nkind: Secret\nmetadata: {{name: {n}}}\n" for n in "ab"]
         for marker in "---\n", "--- # second\n", "---\t\r\n", "...\n", "...\n---\n":
             manifest = self.render(IMAGE | {"extraObjects": [marker.join(documents)]})
-            self.assertEqual(manifest.count("kind: ConfigMap"), 2, marker)
+            self.assertEqual(manifest.count("kind: Secret\n"), 2, marker)
 
     def test_an_extra_object_cannot_replace_another(self) -> None:
         values = USUAL | MONITORING | ROUTE | {"cluster": {"lease": "former"}}
         own = re.findall(HEADER, self.render(values))
-        self.assertEqual(len(own), 15)
+        self.assertEqual(len(own), 16)
         for version, kind, name in own:
             extra = {"apiVersion": version, "kind": kind, "metadata": {"name": name}}
             result = self.helm(["template", "shop"], values | {"extraObjects": [extra]})
@@ -387,7 +387,6 @@ class Chart(unittest.TestCase):
     def test_doubtful_values_get_a_warning_in_the_notes_and_in_the_manifest(self) -> None:
         for values, warnings in [
             (IMAGE, []),
-            ({"image": {"repository": "shop", "tag": 2.0}}, ["so the tag is 2."]),
             (IMAGE | {"livenessProbe": {GRACE: 60}}, ["can discard the tree"]),
         ]:
             result = self.helm(["install", "shop", "--dry-run=server"], values)
@@ -458,11 +457,11 @@ class Chart(unittest.TestCase):
             path = f"/apis/apps/v1/namespaces/{namespace}/deployments/shop"
             return self.plane.request("GET", path)["status"].get("replicas", 0) == count
 
-        upgrade("image.tag=1")
+        upgrade("image.tag=v1")
         until("the first pod", lambda: has_pods(1))
         # No pod becomes ready, so the first one stays.
         for _ in range(2):
-            selectors = upgrade("image.tag=1,nameOverride=renamed")
+            selectors = upgrade("image.tag=v1,nameOverride=renamed")
             until("both pods", lambda: has_pods(2))
             for name, selector in selectors.items():
                 self.assertEqual(self.plane.unselected_pods(namespace, selector), set(), name)
@@ -470,7 +469,7 @@ class Chart(unittest.TestCase):
         old = "--selector=app.kubernetes.io/name=shop"
         self.run_client("kubectl", *scope, "delete", "replicasets", old)
         until("the end of the rollout", lambda: has_pods(1))
-        selectors = upgrade("image.tag=1,nameOverride=renamed")
+        selectors = upgrade("image.tag=v1,nameOverride=renamed")
         for name in "Service", "policy", "budget":
             self.assertIn("app.kubernetes.io/name=renamed", selectors[name])
 
@@ -488,7 +487,7 @@ class Chart(unittest.TestCase):
             # No pod becomes ready, so one of the earlier ones stays.
             until("a new pod", lambda: self.plane.pods(namespace) - before)
 
-        upgrade(released_chart(self.plane.directory), "image.tag=1")
+        upgrade(released_chart(self.plane.directory), "image.tag=v1")
         # The second is a database from a dependency of the same release.
         strangers = {
             "plain": "app=shop,tier=database",
@@ -497,7 +496,7 @@ class Chart(unittest.TestCase):
         for name, labels in strangers.items():
             self.run_client("kubectl", *scope, "run", name, "--image=postgres", "--labels", labels)
         # With this flag, all values that the released chart lacks are missing.
-        upgrade(CHART, "image.tag=2", "--reuse-values")
+        upgrade(CHART, "image.tag=v2", "--reuse-values")
         own = self.plane.pods(namespace) - strangers.keys()
         self.assertEqual(len(own), 2)
         for name, selector in self.plane.selectors(namespace, "shop").items():
@@ -505,7 +504,7 @@ class Chart(unittest.TestCase):
 
         # This changes a label of the pods.
         self.run_client("kubectl", *scope, "delete", "pods", *strangers)
-        upgrade(CHART, "image.tag=2,nameOverride=renamed")
+        upgrade(CHART, "image.tag=v2,nameOverride=renamed")
         for name, selector in self.plane.selectors(namespace, "shop").items():
             self.assertEqual(self.plane.unselected_pods(namespace, selector), set(), name)
 
@@ -514,7 +513,7 @@ class Chart(unittest.TestCase):
         file = self.plane.directory / "manifest.yaml"
 
         def apply(name: str, chart: Path, lease: str) -> str:
-            values = f"--set=image.repository=shop,image.tag=1,replicaCount=0,cluster.lease={lease}"
+            values = f"--set=image.repository=shop,image.tag=v1,replicaCount=0,cluster.lease={lease}"
             file.write_text(self.run_client("helm", "template", name, str(chart), values))
             return self.plane.kubectl("apply", "-f", str(file)).stderr
 

@@ -17,6 +17,7 @@ from urllib.error import HTTPError
 from control_plane import ControlPlane, Object, until
 
 DEPLOY = Path(__file__).resolve().parents[2] / "docs/deploy"
+VALUES = "image.repository=orders,image.tag=v1,persistence.enabled=true"
 FOUNDERS = ["orders-0", "orders-1", "orders-2"]
 # Pods with these images never become ready.
 CRASHING = "orders:crashing"
@@ -65,10 +66,9 @@ class Kubernetes(unittest.TestCase):
         label = "pod-security.kubernetes.io"
         levels = [f"{label}/enforce=restricted", f"{label}/warn=restricted"]
         self.kubectl("label", "namespace", self.namespace, *levels)
-        # Two files have a Service `orders`, and an existing one cannot become headless.
-        for manifest in sorted(DEPLOY.glob("*.yaml"), reverse=True):
-            if "apiVersion:" in manifest.read_text():
-                self.apply(manifest)
+        self.apply(self.render("persistence.learners=4"))
+        # This has a Service `orders` too, which stays headless.
+        self.apply(DEPLOY / "anchored.yaml")
         until("three founders, four learners and three anchored", lambda: len(self.pods()) == 10)
         plain = self.plane.kubectl("-n", self.namespace, "run", "plain", "--image=orders:1")
         self.assertIn('violates PodSecurity "restricted', plain.stderr)
@@ -79,23 +79,37 @@ class Kubernetes(unittest.TestCase):
         self.set_image("orders:2")
         self.assertEqual(self.terminated, [])
 
-    def test_the_files_apply_over_a_rolling_update_strategy(self) -> None:
-        lines = (DEPLOY / "founders.yaml").read_text().splitlines(keepends=True)
-        earlier = self.plane.directory / "earlier.yaml"
-        omitted = ("updateStrategy:", "type: OnDelete", "rollingUpdate:", "seccompProfile:")
-        earlier.write_text("".join(line for line in lines if not line.strip().startswith(omitted)))
-        self.deploy(earlier)
-        self.assertIn("is RollingUpdate: must be OnDelete", self.update_fails())
-        self.fail_pods("orders-0")
-        self.apply(DEPLOY / "founders.yaml")
+    def test_the_chart_takes_over_the_founders_of_0_9_with_their_volumes(self) -> None:
+        released = self.plane.directory / "released.yaml"
+        show = ["git", "-C", DEPLOY, "show", "3f77aaeb:docs/deploy/founders.yaml"]
+        released.write_bytes(subprocess.check_output(show))
+        self.deploy(released)
+        claims = f"/api/v1/namespaces/{self.namespace}/persistentvolumeclaims"
+        volumes = self.plane.request("GET", claims)["items"]
+        self.assertEqual(len(volumes), 3)
+        result = self.helm("--take-ownership", "--force-conflicts", f"--set={VALUES}")
+        self.assertEqual(result.returncode, 0, result.stderr)
         self.await_controller()
         self.assertEqual(self.terminated, [])
-        self.update_succeeds("orders:1")
+        self.assertEqual(self.plane.request("GET", claims)["items"], volumes)
+        self.update_succeeds("orders:v1")
         self.assertCountEqual(self.terminated, FOUNDERS)
+
+    def test_a_release_does_not_change_its_mode(self) -> None:
+        for name, is_durable in ("durable", "true"), ("anchored", "false"):
+            other = "false" if is_durable == "true" else "true"
+            values = f"--set={VALUES},fullnameOverride={name},persistence.enabled="
+            self.assertEqual(self.helm(values + is_durable, release=name).returncode, 0)
+            self.assertIn("empty", self.helm(values + other, release=name).stderr)
+            # Argo CD renders without the cluster, and applies the ConfigMap first.
+            manifest = self.render(f"fullnameOverride={name},persistence.enabled={other}")
+            apply = ["apply", "--dry-run=server", "-f", str(manifest)]
+            refusal = self.plane.kubectl("-n", self.namespace, *apply).stderr
+            self.assertIn(f'ConfigMap "{name}-mode" is invalid', refusal)
 
     def test_an_update_replaces_each_founder_once_and_no_learner(self) -> None:
         self.deploy()
-        self.apply(DEPLOY / "learners.yaml")
+        self.apply(self.render("persistence.learners=4"))
         until("the learners", lambda: len(self.pods()) == 7)
         others = self.pods().keys() - FOUNDERS
         self.set_image("orders:2")
@@ -187,7 +201,18 @@ class Kubernetes(unittest.TestCase):
     def apply(self, manifest: Path) -> None:
         self.kubectl("apply", "--validate=strict", "--warnings-as-errors", "-f", str(manifest))
 
-    def deploy(self, manifest: Path = DEPLOY / "founders.yaml") -> None:
+    def helm(self, *options: str, release: str = "orders") -> subprocess.CompletedProcess[str]:
+        upgrade = ["upgrade", "--install", release, str(DEPLOY / "chart")]
+        return self.plane.run("helm", *upgrade, "-n", self.namespace, *options)
+
+    def render(self, values: str = "") -> Path:
+        manifest = self.plane.directory / f"{self.namespace}.yaml"
+        template = ["helm", "template", "orders", DEPLOY / "chart", f"--set={VALUES},{values}"]
+        manifest.write_bytes(subprocess.check_output(template))
+        return manifest
+
+    def deploy(self, manifest: Path | None = None) -> None:
+        manifest = manifest or self.render()
         self.apply(manifest)
         self.await_healthy(3)
 

@@ -1,7 +1,18 @@
-# The values of a service that uses `quorate_anchors::pod_builder` (docs/anchors.md).
+# The values of a service that uses `quorate_anchors::pod_builder` (docs/anchors.md) or, with
+# `persistence`, founders (docs/deploying.md).
 
-# One replica works, and two or more survive the loss of a pod.
+# One replica works, and two or more survive the loss of a pod. With `persistence`, this is the
+# number of founders, of which three survive the loss of one.
 replicaCount: 3
+
+# Founders with volumes, in place of pods with an anchor. A release cannot change its mode.
+persistence:
+  enabled: false
+  # The volume of each founder. Kubernetes does not let an upgrade change these two.
+  size: 2Gi
+  storageClass: ""
+  # Further pods, which have no volume and no vote.
+  learners: 0
 
 # The repository is required, and so is the tag or the digest.
 image:

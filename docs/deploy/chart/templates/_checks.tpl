@@ -1,9 +1,14 @@
 {{/* Fails on the mistakes that concern several values, which the schema cannot express. */}}
-{{- define "quorate-0.9.check" -}}
-{{- include "quorate-0.9.checkMetadata" . }}
-{{- include "quorate-0.9.checkContainers" . }}
-{{- include "quorate-0.9.checkStartupProbe" . }}
-{{- include "quorate-0.9.checkDataVolume" . }}
+{{- define "quorate-0.10.check" -}}
+{{- include "quorate-0.10.checkMetadata" . }}
+{{- include "quorate-0.10.checkContainers" . }}
+{{- include "quorate-0.10.checkMode" . }}
+{{- if (.Values.persistence).enabled }}
+{{- include "quorate-0.10.checkFounders" . }}
+{{- else }}
+{{- include "quorate-0.10.checkStartupProbe" . }}
+{{- end }}
+{{- include "quorate-0.10.checkDataVolume" . }}
 {{- $names := dict }}
 {{- range $name, $port := .Values.ports }}
 {{- with get $names (toString $port) }}
@@ -34,7 +39,7 @@
 {{- end }}
 {{- range .Values.env }}
 {{- /* A later entry would replace the chart's, and could turn off the secret or select another Lease. */}}
-{{- if regexMatch "^(LEASE|DATA|POD_IP|CLUSTER_NAME|RECOVER_AFTER_SECONDS|OUTLAST_OUTAGE_SECONDS|SECRET_FILE)$" (toString .name) }}
+{{- if regexMatch "^(LEASE|DATA|POD_IP|CLUSTER_NAME|RECOVER_AFTER_SECONDS|OUTLAST_OUTAGE_SECONDS|SECRET_FILE)$" (toString .name) | or (and ($.Values.persistence).enabled (eq (toString .name) "FOUNDERS")) }}
 {{- fail (printf "env must not have %s, which the chart sets: use the values under `cluster` and `secret`" .name) }}
 {{- end }}
 {{- end }}
@@ -50,6 +55,9 @@
 {{- end }}
 {{- /* Kubernetes would refuse only the autoscaler, and reset the Deployment to one replica. */}}
 {{- with .Values.autoscaling }}
+{{- if and .enabled (gt (int .maxReplicas) 64) }}
+{{- fail (printf "autoscaling.maxReplicas is %v: it must be at most 64, the most members of a cluster" .maxReplicas) }}
+{{- end }}
 {{- if and .enabled (gt (int .minReplicas) (int .maxReplicas)) }}
 {{- fail (printf "autoscaling.minReplicas is %v: it must be at most autoscaling.maxReplicas (%v)" .minReplicas .maxReplicas) }}
 {{- end }}
@@ -72,12 +80,12 @@
 {{- if and (.Values.prometheusRule).enabled (not (.Values.podMonitor).enabled) }}
 {{- fail "prometheusRule needs podMonitor.enabled, because its alerts select the metrics of that monitor" }}
 {{- end }}
-{{- range include "quorate-0.9.extraObjects" . | fromYamlArray }}
+{{- range include "quorate-0.10.extraObjects" . | fromYamlArray }}
 {{- if and (eq .kind "Lease") (eq (toString (.metadata).name) (include "quorate.leaseName" $)) }}
 {{- fail (printf "extraObjects must not have the Lease %q: an uninstall would delete it, and the fencing tokens would start again" .metadata.name) }}
 {{- end }}
 {{- end }}
-{{- include "quorate-0.9.claim" (dict "root" . "kind" "Lease.coordination.k8s.io" "name" (include "quorate.leaseName" .)) }}
+{{- include "quorate-0.10.claim" (dict "root" . "kind" "Lease.coordination.k8s.io" "name" (include "quorate.leaseName" .)) }}
 {{- end }}
 
 {{/*
@@ -85,7 +93,7 @@ Fails if the release has this object already, because Helm would install only on
 argument has `root`, `kind` and `name`, and for one of `extraObjects` also `isExtra` and `namespace`.
 A dependency cannot see the values of the others, but all share the map `.Release`.
 */}}
-{{- define "quorate-0.9.claim" -}}
+{{- define "quorate-0.10.claim" -}}
 {{- $root := .root }}
 {{- $key := printf "quorate/%s/%s/%s" (.namespace | default $root.Release.Namespace) .kind .name }}
 {{- $kind := splitList "." .kind | first }}
@@ -105,8 +113,41 @@ A dependency cannot see the values of the others, but all share the map `.Releas
 {{- $_ := set $root.Release $key $claim }}
 {{- end }}
 
-{{- define "quorate-0.9.checkMetadata" -}}
-{{- $own := merge (include "quorate-0.9.identity" . | fromYaml) (include "quorate-0.9.deploymentSelector" . | fromYaml) }}
+{{/* Fails if the release has, or has left behind, a cluster of the other mode. */}}
+{{- define "quorate-0.10.checkMode" -}}
+{{- $isDurable := (.Values.persistence).enabled | default false }}
+{{- $mode := include "quorate-0.10.mode" . }}
+{{- $recorded := ((lookup "v1" "ConfigMap" .Release.Namespace $mode).data).persistence }}
+{{- if and (not $isDurable) (eq (toString $recorded) "true") }}
+{{- fail (printf "the data of this release is in volumes, and without them it would start with an empty tree: set persistence.enabled. To give the data up, uninstall the release, and delete its volume claims and the ConfigMap %s" $mode) }}
+{{- end }}
+{{- if and $isDurable (lookup "apps/v1" "Deployment" .Release.Namespace (include "quorate.fullname" .)) }}
+{{- fail "this release runs without persistence, and founders would start a second, empty cluster: unset persistence.enabled, or uninstall the release first" }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate-0.10.checkFounders" -}}
+{{- $name := include "quorate.fullname" . }}
+{{- if gt (int .Values.replicaCount) 7 }}
+{{- fail (printf "replicaCount is %v: with persistence it is the number of founders, which must be at most 7; set persistence.learners for further pods" .Values.replicaCount) }}
+{{- end }}
+{{- if .Values.autoscaling.enabled }}
+{{- fail "autoscaling.enabled and persistence.enabled exclude each other, because each founder must be made a voter" }}
+{{- end }}
+{{- if not .Values.podDisruptionBudget.enabled }}
+{{- fail "persistence.enabled needs podDisruptionBudget.enabled, which keeps an update from stopping a quorum" }}
+{{- end }}
+{{- /* Kubernetes appends 11 characters for the label of a revision. */}}
+{{- if gt (len $name) 52 }}
+{{- fail (printf "the name %q has %d characters: with persistence it must have at most 52; set fullnameOverride" $name (len $name)) }}
+{{- end }}
+{{- if or (hasKey (.Values.podLabels | default dict) "service") (hasKey (.Values.commonLabels | default dict) "service") }}
+{{- fail "podLabels and commonLabels must not have the label \"service\", which the chart sets" }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate-0.10.checkMetadata" -}}
+{{- $own := merge (include "quorate-0.10.identity" . | fromYaml) (include "quorate-0.10.deploymentSelector" . | fromYaml) }}
 {{- $labels := dict "podLabels" .Values.podLabels "commonLabels" .Values.commonLabels "podMonitor.labels" (.Values.podMonitor).labels "prometheusRule.labels" (.Values.prometheusRule).labels }}
 {{- range $value, $entries := $labels }}
 {{- range $key, $_ := $entries }}
@@ -126,7 +167,7 @@ A dependency cannot see the values of the others, but all share the map `.Releas
 {{- end }}
 {{- end }}
 
-{{- define "quorate-0.9.checkContainers" -}}
+{{- define "quorate-0.10.checkContainers" -}}
 {{- $names := list (include "quorate.fullname" .) }}
 {{- range $value := list "initContainers" "sidecars" }}
 {{- range $container := get $.Values $value | default list }}
@@ -147,7 +188,7 @@ A dependency cannot see the values of the others, but all share the map `.Releas
 Each new process begins its waits again (docs/anchors.md, "Starting"). This applies to any
 path, because a program may wait for the cluster before it opens its ports.
 */}}
-{{- define "quorate-0.9.checkStartupProbe" -}}
+{{- define "quorate-0.10.checkStartupProbe" -}}
 {{- with .Values.startupProbe }}
 {{- $needed := 40 }}
 {{- with int $.Values.cluster.recoverAfterSeconds }}
@@ -161,22 +202,22 @@ path, because a program may wait for the cluster before it opens its ports.
 {{- if lt (int $allowed) (int $needed) }}
 {{- fail (printf "startupProbe gives up after %d s, but a start can take %d s, so a new cluster might never start: raise its failureThreshold" $allowed $needed) }}
 {{- end }}
-{{- if include "quorate-0.9.restartsSlowly" . }}
+{{- if include "quorate-0.10.restartsSlowly" . }}
 {{- fail (printf "startupProbe.terminationGracePeriodSeconds is %v: it must be at most 10, or a restart can discard the tree" .terminationGracePeriodSeconds) }}
 {{- end }}
 {{- end }}
 {{- end }}
 
 {{/* Not empty if this probe's grace period is over half of the 20 s wait for a successor. */}}
-{{- define "quorate-0.9.restartsSlowly" -}}
+{{- define "quorate-0.10.restartsSlowly" -}}
 {{- if gt (int .terminationGracePeriodSeconds) 10 }}yes{{ end }}
 {{- end }}
 
 {{/* All pods have the same data, so a limit that ends one of them ends them all. */}}
-{{- define "quorate-0.9.checkDataVolume" -}}
+{{- define "quorate-0.10.checkDataVolume" -}}
 {{- with .Values.dataVolume }}
-{{- $size := include "quorate-0.9.bytes" .sizeLimit | float64 }}
-{{- if and .sizeLimit (lt $size (include "quorate-0.9.bytes" "128Mi" | float64)) }}
+{{- $size := include "quorate-0.10.bytes" .sizeLimit | float64 }}
+{{- if and .sizeLimit (lt $size (include "quorate-0.10.bytes" "128Mi" | float64)) }}
 {{- fail (printf "dataVolume.sizeLimit is %v: it must be at least 128Mi, and fit your tree (docs/storage.md, \"Sizing\")" .sizeLimit) }}
 {{- end }}
 {{- if eq (toString .medium) "Memory" }}
@@ -184,16 +225,16 @@ path, because a program may wait for the cluster before it opens its ports.
 {{- fail "dataVolume.medium is Memory, which needs dataVolume.sizeLimit, so that the member refuses writes before the memory runs out" }}
 {{- end }}
 {{- with (($.Values.resources).limits).memory }}
-{{- if le (include "quorate-0.9.bytes" . | float64) $size }}
+{{- if le (include "quorate-0.10.bytes" . | float64) $size }}
 {{- fail (printf "resources.limits.memory is %v: it must exceed dataVolume.sizeLimit (%v), because the files count as the container's memory" . $.Values.dataVolume.sizeLimit) }}
 {{- end }}
 {{- end }}
 {{- else }}
 {{- with get (($.Values.resources).limits | default dict) "ephemeral-storage" }}
 {{- /* The volume counts against the sum of the limits of the pod's containers. */}}
-{{- $total := include "quorate-0.9.bytes" . }}
+{{- $total := include "quorate-0.10.bytes" . }}
 {{- range $.Values.sidecars }}
-{{- $total = get ((.resources).limits | default dict) "ephemeral-storage" | include "quorate-0.9.bytes" | addf $total }}
+{{- $total = get ((.resources).limits | default dict) "ephemeral-storage" | include "quorate-0.10.bytes" | addf $total }}
 {{- end }}
 {{- if lt (float64 $total) $size }}
 {{- fail (printf "resources.limits.ephemeral-storage is %v: it must be at least dataVolume.sizeLimit (%v), or the pods are evicted before the volume is full" . $.Values.dataVolume.sizeLimit) }}
@@ -204,7 +245,7 @@ path, because a program may wait for the cluster before it opens its ports.
 {{- end }}
 
 {{/* Converts a quantity of Kubernetes, such as 2Gi, to a number. */}}
-{{- define "quorate-0.9.bytes" -}}
+{{- define "quorate-0.10.bytes" -}}
 {{- $units := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- $unit := regexFind "[a-zA-Z]+$" (toString .) }}
 {{- mulf (toString . | trimSuffix $unit | float64) (get $units $unit | default 1) }}
@@ -214,11 +255,8 @@ path, because a program may wait for the cluster before it opens its ports.
 Doubtful values that the chart has always accepted, one in each line. The notes show them, and so
 does a comment in the Deployment, because `helm template` and a dependency print no notes.
 */}}
-{{- define "quorate-0.9.warnings" -}}
-{{- if kindIs "float64" .Values.image.tag }}
-WARNING: image.tag was read as a number, so the tag is {{ include "quorate-0.9.tag" . }}. YAML reads 2.0 as 2, and 0123 as 83: put the tag in quotes.
-{{- end }}
-{{- if include "quorate-0.9.restartsSlowly" (.Values.livenessProbe | default dict) }}
+{{- define "quorate-0.10.warnings" -}}
+{{- if include "quorate-0.10.restartsSlowly" (.Values.livenessProbe | default dict) }}
 WARNING: livenessProbe.terminationGracePeriodSeconds is over 10, so a restart by that probe can discard the tree: remove it.
 {{- end }}
 {{- end }}

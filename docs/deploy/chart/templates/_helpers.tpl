@@ -27,9 +27,9 @@ The selector of the Deployment, which is immutable, and which earlier manifests 
 name of any other Lease than the default one, so that Kubernetes refuses to change that name. The
 new pods would found a cluster beside the running one.
 */}}
-{{- define "quorate-0.9.deploymentSelector" -}}
+{{- define "quorate-0.10.deploymentSelector" -}}
 app: {{ include "quorate.fullname" . | quote }}
-{{- with include "quorate-0.9.leaseHash" . }}
+{{- with include "quorate-0.10.leaseHash" . }}
 quorate-lease-cannot-change: {{ quote . }}
 {{- end }}
 {{- end }}
@@ -39,7 +39,7 @@ The labels that identify the pods. Other pods of an application often share `app
 umbrella chart share the instance. The version of the chart would restart the pods although nothing
 has changed.
 */}}
-{{- define "quorate-0.9.identity" -}}
+{{- define "quorate-0.10.identity" -}}
 app: {{ include "quorate.fullname" . | quote }}
 app.kubernetes.io/name: {{ .Values.nameOverride | default (include "quorate.fullname" .) | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -50,9 +50,12 @@ Selects both the old and the new pods of an update. If Helm can look up the runn
 omits each label that one of its pods may lack. It never has the label of the Lease, with which a
 refused change of the Lease would deselect the running pods.
 */}}
-{{- define "quorate-0.9.selector" -}}
+{{- define "quorate-0.10.selector" -}}
 {{- $name := include "quorate.fullname" . }}
-{{- $labels := include "quorate-0.9.identity" . | fromYaml }}
+{{- if (.Values.persistence).enabled -}}
+service: {{ quote $name }}
+{{- else }}
+{{- $labels := include "quorate-0.10.identity" . | fromYaml }}
 {{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
 {{- $running := list .spec.template.metadata.labels }}
 {{- $status := .status | default dict }}
@@ -73,16 +76,57 @@ refused change of the Lease would deselect the running pods.
 {{- end }}
 {{- toYaml $labels }}
 {{- end }}
+{{- end }}
 
 {{/*
 The pods with which a member may talk. It has only the labels that no upgrade can change, because an
 update hangs unless the old pods reach the new ones. A pod that matches still needs the secret.
 */}}
-{{- define "quorate-0.9.memberPeer" -}}
+{{- define "quorate-0.10.memberPeer" -}}
 podSelector:
   matchLabels:
+  {{- if (.Values.persistence).enabled }}
+    service: {{ include "quorate.fullname" . | quote }}
+  {{- else }}
     app: {{ include "quorate.fullname" . | quote }}
   matchExpressions: [{ key: pod-template-hash, operator: Exists }]
+  {{- end }}
+{{- end }}
+
+{{/* The Service for the application's traffic. With founders, the plain name is that of their DNS. */}}
+{{- define "quorate-0.10.httpService" -}}
+{{- include "quorate.fullname" . }}{{ if (.Values.persistence).enabled }}-http{{ end }}
+{{- end }}
+
+{{- define "quorate-0.10.learners" -}}
+{{- include "quorate.fullname" . }}-learners
+{{- end }}
+
+{{/* The ConfigMap that records whether the release has persistence. */}}
+{{- define "quorate-0.10.mode" -}}
+{{- include "quorate.fullname" . }}-mode
+{{- end }}
+
+{{/* The addresses of the founders, separated by commas. */}}
+{{- define "quorate-0.10.founders" -}}
+{{- $name := include "quorate.fullname" . }}
+{{- range $index := until (int (max 1 .Values.replicaCount)) }}
+{{- if $index }},{{ end }}{{ $name }}-{{ $index }}.{{ $name }}:{{ $.Values.ports.members }}
+{{- end }}
+{{- end }}
+
+{{/*
+A `probe` of the values. If it has the chart's `default` route or that of `helm create`, which knows
+nothing of the cluster, it gets `path` on the port of the probes.
+*/}}
+{{- define "quorate-0.10.probe" -}}
+{{- $probe := deepCopy .probe }}
+{{- with $probe.httpGet }}
+{{- if has (printf "%v %v" .port .path) (list "http /" (printf "probes %s" $.default)) }}
+{{- $_ := set (set . "port" "probes") "path" $.path }}
+{{- end }}
+{{- end }}
+{{- toYaml $probe }}
 {{- end }}
 
 {{/*
@@ -90,10 +134,10 @@ The metadata of an object. The argument has `root` and the `kind` with its API g
 a `name`, further `labels` and `annotations`, and `keep` if an uninstall or an upgrade must leave
 the object.
 */}}
-{{- define "quorate-0.9.metadata" -}}
+{{- define "quorate-0.10.metadata" -}}
 {{- $values := .root.Values }}
 {{- $name := .name | default (include "quorate.fullname" .root) }}
-{{- include "quorate-0.9.claim" (dict "root" .root "kind" .kind "name" $name) }}
+{{- include "quorate-0.10.claim" (dict "root" .root "kind" .kind "name" $name) }}
 {{- $annotations := deepCopy ($values.commonAnnotations | default dict) }}
 {{- if .keep }}
 {{- $key := "argocd.argoproj.io/sync-options" }}
@@ -103,7 +147,7 @@ the object.
 {{- end -}}
 name: {{ $name | quote }}
 labels:
-  {{- include "quorate-0.9.identity" .root | nindent 2 }}
+  {{- include "quorate-0.10.identity" .root | nindent 2 }}
   {{- with merge (dict) (.labels | default dict) ($values.commonLabels | default dict) }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -126,7 +170,7 @@ annotations:
 {{- end }}
 
 {{/* It is empty for the default Lease. */}}
-{{- define "quorate-0.9.leaseHash" -}}
+{{- define "quorate-0.10.leaseHash" -}}
 {{- if ne (include "quorate.leaseName" .) (include "quorate.fullname" .) }}
 {{- include "quorate.leaseName" . | sha256sum | trunc 16 }}
 {{- end }}
@@ -136,24 +180,20 @@ annotations:
 {{- .Values.secret.name | default (include "quorate.fullname" .) }}
 {{- end }}
 
-{{- define "quorate-0.9.image" -}}
+{{- define "quorate-0.10.image" -}}
 {{- required "image.repository must be set to the image of your service" .Values.image.repository }}
-{{- with include "quorate-0.9.tag" . }}:{{ . }}{{ end }}
+{{- with include "quorate-0.10.tag" . }}:{{ . }}{{ end }}
 {{- with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
-{{- define "quorate-0.9.tag" -}}
+{{- define "quorate-0.10.tag" -}}
 {{- $tag := .Values.image.tag }}
 {{- if not .Values.image.digest }}
 {{- $_ := required "image.tag must be set to a tag of your image, or image.digest to its digest" $tag }}
 {{- end }}
-{{- /* A number in a values file is a float, and 20270103 would become 2.0270103e+07. */}}
+{{- /* YAML has lost what was typed: it reads 2.0 as 2, and 0123 as 83. */}}
 {{- if kindIs "float64" $tag }}
-{{- /* From 2^53 on, a float has lost digits. */}}
-{{- if or (lt $tag 0.0) (ge $tag 9007199254740992.0) }}
-{{- fail (printf "image.tag was read as the number %v: put the tag in quotes" $tag) }}
-{{- end }}
-{{- $tag = int64 $tag }}
+{{- fail (printf "image.tag was read as the number %v, which may not be what was typed: put the tag in quotes, or pass it with --set-string" $tag) }}
 {{- end }}
 {{- $tag }}
 {{- end }}
@@ -165,12 +205,12 @@ the grace period can differ. With this one, the process is killed 2 s after SIGT
 last instance ends its wait for a successor, and so restarts with the tree. The default is here and
 not in values.yaml, which `helm upgrade --reuse-values` ignores.
 */}}
-{{- define "quorate-0.9.restartingProbe" -}}
+{{- define "quorate-0.10.restartingProbe" -}}
 {{- merge (deepCopy .) (dict "terminationGracePeriodSeconds" 1) | toYaml }}
 {{- end }}
 
 {{/* The value `extraObjects`, as a list in YAML with its templates expanded. */}}
-{{- define "quorate-0.9.extraObjects" -}}
+{{- define "quorate-0.10.extraObjects" -}}
 {{- $objects := list }}
 {{- range $index, $source := .Values.extraObjects }}
 {{- if not (kindIs "string" $source) }}

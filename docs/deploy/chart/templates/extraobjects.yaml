@@ -1,8 +1,8 @@
-{{- range $object := include "quorate-0.9.extraObjects" . | fromYamlArray }}
+{{- range $object := include "quorate-0.10.extraObjects" . | fromYamlArray }}
 {{- with (.metadata).name }}
 {{- $group := toString $object.apiVersion | regexFind "^.*/" | trimSuffix "/" }}
 {{- $kind := list $object.kind $group | compact | join "." }}
-{{- include "quorate-0.9.claim" (dict "root" $ "kind" $kind "name" (toString .) "namespace" $object.metadata.namespace "isExtra" true) }}
+{{- include "quorate-0.10.claim" (dict "root" $ "kind" $kind "name" (toString .) "namespace" $object.metadata.namespace "isExtra" true) }}
 {{- end }}
 ---
 {{ toYaml . }}

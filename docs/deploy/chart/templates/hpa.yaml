@@ -2,7 +2,7 @@
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "HorizontalPodAutoscaler.autoscaling") | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "HorizontalPodAutoscaler.autoscaling") | nindent 2 }}
 spec:
   scaleTargetRef:
     apiVersion: apps/v1

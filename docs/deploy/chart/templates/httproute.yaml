@@ -2,7 +2,7 @@
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "HTTPRoute.gateway.networking.k8s.io" "annotations" .Values.httpRoute.annotations) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "HTTPRoute.gateway.networking.k8s.io" "annotations" .Values.httpRoute.annotations) | nindent 2 }}
 spec:
   parentRefs:
     {{- toYaml .Values.httpRoute.parentRefs | nindent 4 }}
@@ -13,7 +13,7 @@ spec:
   rules:
     {{- range .Values.httpRoute.rules }}
     - backendRefs:
-        - { name: {{ include "quorate.fullname" $ | quote }}, port: {{ $.Values.service.port }} }
+        - { name: {{ include "quorate-0.10.httpService" $ | quote }}, port: {{ $.Values.service.port }} }
       {{- with omit . "backendRefs" }}
       {{- toYaml . | nindent 6 }}
       {{- end }}

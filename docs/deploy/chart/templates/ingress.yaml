@@ -2,7 +2,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "Ingress.networking.k8s.io" "annotations" .Values.ingress.annotations) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "Ingress.networking.k8s.io" "annotations" .Values.ingress.annotations) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ quote . }}
@@ -21,7 +21,7 @@ spec:
             pathType: {{ .pathType | default "ImplementationSpecific" }}
             backend:
               service:
-                name: {{ include "quorate.fullname" $ | quote }}
+                name: {{ include "quorate-0.10.httpService" $ | quote }}
                 port: { name: http }
           {{- end }}
     {{- end }}

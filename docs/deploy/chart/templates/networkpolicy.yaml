@@ -2,17 +2,17 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "NetworkPolicy.networking.k8s.io") | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "NetworkPolicy.networking.k8s.io") | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
-      {{- include "quorate-0.9.selector" . | nindent 6 }}
+      {{- include "quorate-0.10.selector" . | nindent 6 }}
   {{- /* Named ports hold for old and new pods during an update, but earlier manifests name none. */}}
   ingress:
     # The members.
     - ports: [{ port: {{ .Values.ports.members }} }, { port: members }]
       from:
-        - {{ include "quorate-0.9.memberPeer" . | indent 10 | trim }}
+        - {{ include "quorate-0.10.memberPeer" . | indent 10 | trim }}
         {{- with .Values.networkPolicy.membersFrom }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -36,7 +36,7 @@ spec:
     # The members.
     - ports: [{ port: {{ .Values.ports.members }} }, { port: members }]
       to:
-        - {{ include "quorate-0.9.memberPeer" . | indent 10 | trim }}
+        - {{ include "quorate-0.10.memberPeer" . | indent 10 | trim }}
     # The API server, which has the Lease. No selector can name it.
     - ports:
         {{- range .Values.networkPolicy.egress.apiServerPorts | default (list 443 6443) }}

@@ -2,11 +2,11 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "PodMonitor.monitoring.coreos.com" "labels" .Values.podMonitor.labels) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "PodMonitor.monitoring.coreos.com" "labels" .Values.podMonitor.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
-      {{- include "quorate-0.9.selector" . | nindent 6 }}
+      {{- include "quorate-0.10.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: probes
       path: /metrics

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "PrometheusRule.monitoring.coreos.com" "labels" .Values.prometheusRule.labels) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "PrometheusRule.monitoring.coreos.com" "labels" .Values.prometheusRule.labels) | nindent 2 }}
 spec:
   groups:
     {{- /* Without this matcher, the rules of each service would also fire for all others. */}}

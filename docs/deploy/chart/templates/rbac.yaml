@@ -1,4 +1,4 @@
-{{- if .Values.rbac.create }}
+{{- if and .Values.rbac.create (not (.Values.persistence).enabled) }}
 {{- $name := include "quorate.fullname" . }}
 {{- $account := include "quorate.serviceAccountName" . }}
 {{- $lease := include "quorate.leaseName" . }}
@@ -8,7 +8,7 @@ change the roles. So that the running pods keep their Lease, the first role alwa
 default one, and any other also has a role of its own, which such a change leaves alone.
 */}}
 {{- $roles := list (printf "%s-anchor" $name) }}
-{{- with include "quorate-0.9.leaseHash" . }}
+{{- with include "quorate-0.10.leaseHash" . }}
 {{- $roles = printf "%s-anchor-%s" $name . | append $roles }}
 {{- end }}
 {{- range $index, $role := $roles }}
@@ -18,7 +18,7 @@ default one, and any other also has a role of its own, which such a change leave
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" $ "kind" "Role.rbac.authorization.k8s.io" "name" $role "keep" true) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" $ "kind" "Role.rbac.authorization.k8s.io" "name" $role "keep" true) | nindent 2 }}
 rules:
   # The pods create their Lease, so that an uninstall leaves it alone.
   - apiGroups: [coordination.k8s.io]
@@ -37,7 +37,7 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" $ "kind" "RoleBinding.rbac.authorization.k8s.io" "name" $binding "keep" true) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" $ "kind" "RoleBinding.rbac.authorization.k8s.io" "name" $binding "keep" true) | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "Secret" "name" (include "quorate.secretName" .) "keep" true) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "Secret" "name" (include "quorate.secretName" .) "keep" true) | nindent 2 }}
 # With another value, no new or restarted pod could reach the running ones.
 immutable: true
 data:

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "Service" "annotations" .Values.service.annotations) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "Service" "name" (include "quorate-0.10.httpService" .) "annotations" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
   {{- with .Values.service.loadBalancerSourceRanges }}
@@ -9,7 +9,7 @@ spec:
     {{- toYaml . | nindent 4 }}
   {{- end }}
   selector:
-    {{- include "quorate-0.9.selector" . | nindent 4 }}
+    {{- include "quorate-0.10.selector" . | nindent 4 }}
   # A named target reaches both the old and the new pods while an update changes a port.
   ports:
     - { name: http, port: {{ .Values.service.port }}, targetPort: http }

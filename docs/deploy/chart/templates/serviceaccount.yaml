@@ -3,6 +3,6 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "ServiceAccount" "name" (include "quorate.serviceAccountName" .) "keep" true "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
+  {{- include "quorate-0.10.metadata" (dict "root" . "kind" "ServiceAccount" "name" (include "quorate.serviceAccountName" .) "keep" true "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
 automountServiceAccountToken: {{ .Values.serviceAccount.automount }}
 {{- end }}

@@ -1,6 +1,6 @@
 //! HTTP health probes for an orchestrator. `GET /alive`, `GET /ready` and `POST /may_stop` respond
 //! with 200, or with 503 and the reason. So does `GET /votes`, which is meant for operators.
-//! `/quorum`, the path that docs/deploy/founders.yaml probes, is the same as `/ready` here.
+//! `/quorum`, the path that the chart probes on founders, is the same as `/ready` here.
 //!
 //! `/may_stop` reserves the permission to stop, so keep this port private.
 
