@@ -67,7 +67,7 @@ use crate::{
     config::ConfigBuilder,
     id::NodeId,
     node::{Image, Status},
-    op::Txn,
+    op::{Acl, Child, List, Txn},
 };
 #[cfg(feature = "wal")]
 use crate::{
@@ -77,7 +77,7 @@ use crate::{
 };
 pub use crate::{
     mutant::Mutant,
-    namespace::Replica,
+    namespace::{Replica, snapshot::label::BackupLabel},
     node::{reporting::elections::Election, snapshot::transfer::BackupSummary},
 };
 
@@ -97,13 +97,41 @@ pub fn open_wal(
     Wal::open_on(fs, dir, cluster, node, options)
 }
 
-/// Verifies a backup, and describes it.
+/// Verifies a backup, passes its chunks to `keep`, and describes it.
 ///
 /// # Errors
 ///
 /// Fails like [`Image::read_backup`].
-pub fn summarize_backup(reader: impl io::Read) -> io::Result<BackupSummary> {
-    Image::summarize_backup(reader)
+pub fn decode_backup(
+    reader: impl io::Read,
+    keep: impl FnMut(bytes::Bytes),
+) -> io::Result<BackupSummary> {
+    Image::decode_backup(reader, keep)
+}
+
+/// Tells a member the name from which its cluster's id was derived.
+pub fn with_cluster_name(config: ConfigBuilder, name: &str) -> ConfigBuilder {
+    config.cluster_name(name)
+}
+
+/// Returns the name of the member's cluster, if the member knows it.
+pub fn cluster_name(status: &Status) -> Option<&str> {
+    status.cluster_name.as_deref()
+}
+
+/// Returns whether every release that can run the member's cluster reads a [`BackupLabel`].
+pub fn has_backup_labels(status: &Status) -> bool {
+    status.release >= crate::release::Release::V0_10
+}
+
+/// Makes a scan with data return the ACLs too.
+pub fn with_acls(list: List) -> List {
+    List { with_acl: true, ..list }
+}
+
+/// Returns the ACL that such a scan has found. A member of 0.9 sends none.
+pub fn acl_of(child: &Child) -> Option<&Acl> {
+    child.acl.as_ref()
 }
 
 /// Returns the latest losses of a leader, oldest first.
@@ -153,7 +181,7 @@ pub fn set_own_address(transport: &crate::tcp::TcpHandle, address: String) {
 /// Returns whether `text` has the form `host:port`.
 #[cfg(feature = "tcp")]
 pub fn is_address(text: &str) -> bool {
-    crate::tcp::is_address(text)
+    crate::config::address::is_address(text)
 }
 
 /// Returns whether a secret begins with a byte order mark, which an editor may have added.

@@ -97,6 +97,9 @@ mutants! {
     HalfMayStop, "half-may-stop", "membership", "a voter may stop if half of the voters remain";
     PromotesFirst, "promotes-first", "membership", "a replacement is promoted beside a dead voter";
     KeepsVote, "keeps-vote", "membership", "an instance keeps a founder address that it has lost";
+    FollowsOwnList, "follows-own-list", "membership", "a leader prefers its builder's founders";
+    AcceptsAnyVoters, "accepts-any-voters", "membership", "a list of voters is accepted unchecked";
+    RestoreKeepsVoters, "restore-keeps-voters", "membership", "a backup brings its list of voters";
     RescuesTwice, "rescues-twice", "membership", "a rescue ignores an earlier one";
     RescuesEarly, "rescues-early", "membership", "a rescue does not wait for leases to expire";
     RepairsUnasked, "repairs-unasked", "membership", "a store is repaired without a quorum";

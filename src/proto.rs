@@ -24,7 +24,7 @@ pub struct EntryRecord {
 pub struct CommandRecord {
     #[prost(
         oneof = "command_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub kind: ::core::option::Option<command_record::Kind>,
 }
@@ -69,7 +69,37 @@ pub mod command_record {
         /// Since release 0.9.
         #[prost(message, tag = "16")]
         ReapUnused(super::ReapUnused),
+        /// Since release 0.10.
+        #[prost(message, tag = "17")]
+        SetVoterList(super::SetVoterList),
     }
+}
+/// Replaces the list of voters, if the new one has the next version.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetVoterList {
+    #[prost(message, optional, tag = "1")]
+    pub origin: ::core::option::Option<Origin>,
+    #[prost(message, optional, tag = "2")]
+    pub list: ::core::option::Option<VoterListRecord>,
+}
+/// The addresses at which the voters of a cluster with founders run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoterListRecord {
+    /// The number of times that the record has been replaced.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// One address per line.
+    #[prost(string, tag = "2")]
+    pub addresses: ::prost::alloc::string::String,
+    /// The addresses that an operator has asked for, one per line.
+    #[prost(string, tag = "3")]
+    pub requested: ::prost::alloc::string::String,
+    /// The leader's reason for refusing `requested`.
+    #[prost(string, tag = "4")]
+    pub refusal: ::prost::alloc::string::String,
+    /// Whether the votes have yet to move to `addresses`. Only without `requested`.
+    #[prost(bool, tag = "5")]
+    pub moving: bool,
 }
 /// A session's transaction, applied exactly once and in sequence order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -782,6 +812,9 @@ pub struct ChildRecord {
     pub stat: ::core::option::Option<StatRecord>,
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Since release 0.10, with `ScanAsk.with_acl`. Length-delimited GrantRecord.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub acl: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnOutcome {
@@ -817,7 +850,7 @@ pub struct OpErrorRecord {
 /// One length-delimited record of a snapshot, in canonical order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "snapshot_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<snapshot_record::Kind>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -839,7 +872,23 @@ pub mod snapshot_record {
         /// Belongs to the preceding session.
         #[prost(message, tag = "7")]
         Lease(super::LeaseRecord),
+        /// Since release 0.10. Only in a backup, where it may precede the head.
+        #[prost(message, tag = "8")]
+        Label(super::BackupLabel),
     }
+}
+/// What `quorate backup` knows of a backup, beyond the state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupLabel {
+    /// Empty if it is unknown.
+    #[prost(string, tag = "1")]
+    pub cluster_name: ::prost::alloc::string::String,
+    /// Milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub taken_ms: u64,
+    /// CRC32C of the name, followed by the time in 8 bytes, little-endian.
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotHead {
@@ -898,6 +947,9 @@ pub struct SnapshotHead {
     /// only if it was founded with automatic recovery.
     #[prost(uint32, optional, tag = "20")]
     pub inherited: ::core::option::Option<u32>,
+    /// Since release 0.10. Absent while its version is 0.
+    #[prost(message, optional, tag = "21")]
+    pub voter_list: ::core::option::Option<VoterListRecord>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ParametersRecord {
@@ -1688,7 +1740,7 @@ pub struct ClientMessageRecord {
     pub release: u32,
     #[prost(
         oneof = "client_message_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24"
     )]
     pub kind: ::core::option::Option<client_message_record::Kind>,
 }
@@ -1751,6 +1803,9 @@ pub mod client_message_record {
         /// The client's name, of up to 128 bytes. Has no response.
         #[prost(string, tag = "22")]
         Name(::prost::alloc::string::String),
+        /// Since release 0.10.
+        #[prost(message, tag = "24")]
+        SetVoterList(super::VoterListRecord),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1832,6 +1887,9 @@ pub struct ScanAsk {
     /// Absent for the first page.
     #[prost(message, optional, tag = "2")]
     pub snapshot: ::core::option::Option<ScanSnapshot>,
+    /// Since release 0.10. Each child that has data also has its ACL.
+    #[prost(bool, tag = "3")]
+    pub with_acl: bool,
 }
 /// The state that all pages of a scan are read from.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2274,6 +2332,12 @@ pub struct StatusRecord {
     /// Since 0.7. The wait before an automatic recovery, or 0 if there is none.
     #[prost(uint64, tag = "49")]
     pub recover_after_seconds: u64,
+    /// Since 0.10.
+    #[prost(message, optional, tag = "50")]
+    pub voter_list: ::core::option::Option<VoterListRecord>,
+    /// Since 0.10. Empty if the member knows only the cluster's id.
+    #[prost(string, tag = "51")]
+    pub cluster_name: ::prost::alloc::string::String,
 }
 /// The loss of a leader, as one member has seen it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -63,13 +63,7 @@ impl AclCommand {
     fn show(&self, cluster: &Cluster) -> Result<(), Failure> {
         let (acl, _) = cluster.client()?.get_acl(&self.path, Consistency::Linearizable).wait()?;
         for Grant { principal, rights } in acl.grants() {
-            let principal = match principal {
-                Principal::World => "world:anyone".to_owned(),
-                Principal::Digest(id) => format!("digest:{}:{}", id.user(), id.hash()),
-                Principal::Ip { addr, bits } => format!("ip:{addr}/{bits}"),
-                Principal::X509(subject) => format!("x509:{}", subject.as_str()),
-                other => format!("{other:?}"),
-            };
+            let principal = describe(principal);
             let line = if cluster.json {
                 print::json(&json!({ "principal": principal, "rights": rights.to_string() }))
             } else {
@@ -214,8 +208,19 @@ fn has_children(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::AclSet { stat } if stat.children > 0)
 }
 
+/// Returns the `SCHEME:ID` of an entry.
+pub(crate) fn describe(principal: &Principal) -> String {
+    match principal {
+        Principal::World => "world:anyone".to_owned(),
+        Principal::Digest(id) => format!("digest:{}:{}", id.user(), id.hash()),
+        Principal::Ip { addr, bits } => format!("ip:{addr}/{bits}"),
+        Principal::X509(subject) => format!("x509:{}", subject.as_str()),
+        other => format!("{other:?}"),
+    }
+}
+
 /// Parses `SCHEME:ID:RIGHTS`. No error quotes the id, which may be a password by mistake.
-fn parse(entry: &str) -> Result<Grant, Failure> {
+pub(crate) fn parse(entry: &str) -> Result<Grant, Failure> {
     let invalid = |why: &str| Failure::usage(format!("invalid ACL entry: {why}"));
     let form = "it must have the form SCHEME:ID:RIGHTS, such as world:anyone:r";
     let (scheme, rest) = entry.split_once(':').ok_or_else(|| invalid(form))?;

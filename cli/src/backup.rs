@@ -11,15 +11,17 @@ use std::{
 
 use clap::Args;
 use quorate::{
+    Bytes,
     client::Client,
-    internal::{Fs as _, OsFs},
+    internal::{BackupLabel, Fs as _, OsFs},
     node::Image,
     status::{Divergence, Status},
 };
 use tempfile::NamedTempFile;
 
 use crate::{
-    cluster::Cluster, failure::Failure, platform::file::when_unused, print, progress, status,
+    cluster::Cluster, failure::Failure, format, platform::file::when_unused, print, progress,
+    status,
 };
 
 #[derive(Args)]
@@ -27,33 +29,45 @@ pub(crate) struct Backup {
     /// File to create, or `-` for standard output. It will contain all data, including password
     /// hashes
     file: PathBuf,
-    /// Fail if the cluster has no quorum, instead of saving a state that may lack recent writes
+    /// If the cluster has no quorum, save the most recent state of the members in --connect, which
+    /// may lack acknowledged writes
     #[arg(long)]
-    require_quorum: bool,
+    stale: bool,
 }
 
 impl Backup {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         // Find problems with the output before the transfer.
         let output = Output::open(&self.file)?;
-        let image = self.fetch(cluster)?;
-        let bytes = output.write(&image)?;
+        let (image, status) = self.fetch(cluster)?;
+        let name = quorate::internal::cluster_name(&status).or(cluster.name());
+        let label =
+            BackupLabel { cluster_name: name.map(str::to_owned), taken_ms: format::now_ms() };
+        // While the cluster can be rolled back to 0.9, that release must be able to restore this.
+        let has_label = quorate::internal::has_backup_labels(&status);
+        let label = has_label.then(|| label.encode());
+        let bytes = output.write(&Vec::from_iter(label.into_iter().chain(image.chunks())))?;
         print::note(format_args!("wrote {bytes} bytes, up to transaction {}", image.zxid()));
         Ok(())
     }
 
-    /// Downloads a current image. Without a quorum, it falls back to the member with the most
+    /// Downloads a current image. With `--stale`, it falls back to the member with the most
     /// recent state, so that a cluster that is lost for good can still be restored.
-    fn fetch(&self, cluster: &Cluster) -> Result<Image, Failure> {
+    fn fetch(&self, cluster: &Cluster) -> Result<(Image, Status), Failure> {
         let client = cluster.client()?;
         print::note("requesting a snapshot of the cluster's state");
         // `status::current` succeeds only if a quorum confirms that the member is up to date.
         let failure = match status::current(&client, QUORUM_TIMEOUT) {
-            Ok(status) => return download(&client, &status),
+            Ok(status) => return Ok((download(&client, &status)?, status)),
             Err(failure) => failure,
         };
-        if self.require_quorum {
-            return Err(failure);
+        if !self.stale {
+            return Err(failure.reworded(|why| {
+                format!(
+                    "{why}. No backup was written; without a quorum, --stale saves a state that may \
+                     lack acknowledged writes"
+                )
+            }));
         }
         let (address, status) = most_recent_member(cluster)?;
         print::note(format_args!(
@@ -62,7 +76,7 @@ impl Backup {
             status.id
         ));
         let client = cluster.connector(&[address])?.allow_stale_images().start();
-        download(&client.map_err(Failure::failed)?, &status)
+        Ok((download(&client.map_err(Failure::failed)?, &status)?, status))
     }
 }
 
@@ -149,21 +163,21 @@ impl<'a> Output<'a> {
         Ok(Self::File { path, temporary: temporary.map_err(|error| Failure::io(path, error))? })
     }
 
-    /// Writes the image, and returns its size.
-    fn write(self, image: &Image) -> Result<usize, Failure> {
+    /// Writes the chunks, and returns their size.
+    fn write(self, chunks: &[Bytes]) -> Result<usize, Failure> {
         match self {
             // Unlike with other commands, a closed pipe is an error: the backup is incomplete.
-            Self::Stdout => copy(image, &mut io::stdout().lock())
+            Self::Stdout => copy(chunks, &mut io::stdout().lock())
                 .map_err(|error| Failure::failed(format!("cannot write to stdout: {error}"))),
             Self::File { path, temporary } => {
-                save(image, temporary, path).map_err(|error| Failure::io(path, error))
+                save(chunks, temporary, path).map_err(|error| Failure::io(path, error))
             }
         }
     }
 }
 
-fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<usize> {
-    let bytes = copy(image, temporary.as_file_mut())?;
+fn save(chunks: &[Bytes], mut temporary: NamedTempFile, path: &Path) -> io::Result<usize> {
+    let bytes = copy(chunks, temporary.as_file_mut())?;
     progress::report(|| "syncing the backup".to_owned(), || temporary.as_file().sync_all())?;
     // `persist_noclobber` consumes the file and returns it on failure, for the next attempt.
     let mut unnamed = Some(temporary);
@@ -182,13 +196,13 @@ fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<
     }
 }
 
-fn copy(image: &Image, out: &mut impl Write) -> io::Result<usize> {
-    let total: usize = image.chunks().map(|chunk| chunk.len()).sum();
+fn copy(chunks: &[Bytes], out: &mut impl Write) -> io::Result<usize> {
+    let total: usize = chunks.iter().map(Bytes::len).sum();
     let written = AtomicUsize::new(0);
     let describe = || format!("wrote {} of {total} bytes", written.load(Ordering::Relaxed));
     progress::report(describe, || {
-        for chunk in image.chunks() {
-            out.write_all(&chunk)?;
+        for chunk in chunks {
+            out.write_all(chunk)?;
             written.fetch_add(chunk.len(), Ordering::Relaxed);
         }
         out.flush().map(|()| total)

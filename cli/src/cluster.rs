@@ -65,6 +65,11 @@ impl Cluster {
         self.connector(&self.addresses())?.start().map_err(Failure::usage)
     }
 
+    /// Returns the value of `--cluster`.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.cluster.as_deref()
+    }
+
     /// Returns the addresses in `--connect`.
     pub(crate) fn addresses(&self) -> Vec<&str> {
         self.connect

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    acl, backup, clients, cluster::Cluster, completions, drain, du, evict, failure::Failure,
-    health, init, inspect, jobs, members, platform::JobCommand, rescue, restore, schedule, status,
-    tree, ui, upgrade, watch,
+    acl, backup, clients, cluster::Cluster, completions, drain, du, evict, export,
+    failure::Failure, health, init, inspect, jobs, members, platform::JobCommand, remove, rescue,
+    restore, schedule, status, tree, ui, upgrade, watch,
 };
 
 #[derive(Subcommand)]
@@ -35,7 +35,7 @@ pub(crate) enum Command {
     Schedule(schedule::Schedule),
     /// Let empty founders start a new cluster; needed once, on one of them
     Init(init::Init),
-    /// List, add, promote or remove members
+    /// List the members, or change them
     Members(members::Members),
     /// Make another voter the leader of the cluster
     TransferLeader(members::TransferLeader),
@@ -45,10 +45,14 @@ pub(crate) enum Command {
     Get(tree::Get),
     /// Set the value of a znode, creating it if it does not exist
     Set(tree::Set),
-    /// List the children of a znode
+    /// List the children of a znode, or its subtree
     Ls(tree::List),
     /// Delete a znode
-    Rm(tree::Remove),
+    Rm(remove::Remove),
+    /// Write a subtree as JSON lines, from one snapshot of the cluster or from a backup
+    Export(export::Export),
+    /// Create the znodes in a file that `export` has written
+    Load(export::load::Load),
     /// Print or set the ACL of a znode or subtree
     Acl(acl::AclCommand),
     /// Print each change to a znode or subtree
@@ -88,6 +92,8 @@ impl Command {
             Self::Set(command) => command.run(cluster)?,
             Self::Ls(command) => command.run(cluster)?,
             Self::Rm(command) => command.run(cluster)?,
+            Self::Export(command) => command.run(cluster)?,
+            Self::Load(command) => command.run(cluster)?,
             Self::Acl(command) => command.run(cluster)?,
             Self::Watch(command) => command.run(cluster)?,
             // These are `lock` and `lead`, which pass on the exit code of the program that they

@@ -21,7 +21,15 @@ pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
     // An account has the Raft term of the lost leader, which is the same on all members.
     let mut by_term: BTreeMap<u64, BTreeMap<NodeId, Election>> = BTreeMap::new();
     for status in statuses.all() {
-        for election in quorate::internal::elections(status) {
+        // A member that was paused or cut off has lost a leader that the others still have.
+        let is_real = |election: &&Election| {
+            let has_lost = |other: &quorate::status::Status| other.term > election.term;
+            let still_leads = |other: &quorate::status::Status| {
+                other.term == election.term && other.leader == Some(other.id)
+            };
+            statuses.all().any(has_lost) || !statuses.all().any(still_leads)
+        };
+        for election in quorate::internal::elections(status).iter().filter(is_real) {
             by_term.entry(election.term).or_default().insert(status.id, election.clone());
         }
     }

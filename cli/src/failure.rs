@@ -109,7 +109,9 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
             error if error.outcome_unknown() => OUTCOME_UNKNOWN,
-            Error::Submit(SubmitError::Unreachable { .. }) => UNREACHABLE,
+            Error::Submit(
+                SubmitError::Unreachable { .. } | SubmitError::NotAuthenticated { .. },
+            ) => UNREACHABLE,
             error if matches!(error.op(), Some(OpError::NoNode { .. })) => NOT_FOUND,
             _ => FAILED,
         };

@@ -74,6 +74,11 @@ pub(crate) fn text(text: &str, max: usize) -> String {
 
 /// Formats ascending numbers as ranges, such as `0-2,7`. It shows at most [`RANGES_MAX`] of them.
 pub(crate) fn ranges(numbers: impl IntoIterator<Item = u32>) -> String {
+    first_ranges(numbers, RANGES_MAX)
+}
+
+/// Like [`ranges`], but shows up to `max` of them.
+pub(crate) fn first_ranges(numbers: impl IntoIterator<Item = u32>, max: usize) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
         match ranges.last_mut() {
@@ -84,8 +89,8 @@ pub(crate) fn ranges(numbers: impl IntoIterator<Item = u32>) -> String {
     let word = |&(first, last): &(u32, u32)| {
         if first == last { first.to_string() } else { format!("{first}-{last}") }
     };
-    let words: Vec<String> = ranges.iter().take(RANGES_MAX).map(word).collect();
-    words.join(",") + if ranges.len() > RANGES_MAX { ",..." } else { "" }
+    let words: Vec<String> = ranges.iter().take(max).map(word).collect();
+    words.join(",") + if ranges.len() > max { ",..." } else { "" }
 }
 
 /// Returns a count with its noun.

@@ -20,7 +20,7 @@ use crate::{
     backup,
     cluster::{Cluster, directory},
     failure::Failure,
-    platform, print, progress,
+    format, platform, print, progress,
 };
 
 #[derive(Args)]
@@ -72,12 +72,16 @@ impl Inspect {
         if self.entries {
             return Err(Failure::usage("--entries requires a store: a backup has no log"));
         }
-        let summarize = || quorate::internal::summarize_backup(backup::open(file)?);
+        let summarize = || quorate::internal::decode_backup(backup::open(file)?, drop);
         let summary = progress::report(|| "verifying the backup".to_owned(), summarize)
             .map_err(|error| Failure::io(file, error))?;
+        let label = summary.label.as_ref();
+        let name = label.and_then(|label| label.cluster_name.as_deref());
         let facts = vec![
-            ("lineage", summary.lineage.to_string()),
-            ("transaction", summary.zxid.to_string()),
+            ("cluster_name", name.map_or(NOT_RECORDED.to_owned(), print::line)),
+            ("taken", label.map_or(NOT_RECORDED.to_owned(), |label| format::time(label.taken_ms))),
+            ("lineage", summary.view.lineage().to_string()),
+            ("transaction", summary.view.zxid().to_string()),
             ("release", summary.release.to_string()),
             ("znodes", summary.znodes.to_string()),
             ("ephemerals", summary.ephemerals.to_string()),
@@ -224,6 +228,7 @@ fn facts(
 }
 
 const INTACT: &str = "whole: every checksum holds";
+const NOT_RECORDED: &str = "not recorded";
 const LOCK: &str = "LOCK";
 /// The file that every store has.
 const MANIFEST: &str = "MANIFEST";

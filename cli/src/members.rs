@@ -34,12 +34,24 @@ pub(crate) struct Members {
 
 #[derive(Subcommand)]
 enum Change {
+    /// Move the votes of a cluster with founders to the instances at these addresses
+    SetVoters(SetVoters),
     /// Add a member as a learner, which receives the data but does not vote
     Add(Add),
     /// Make a learner a voter, once it has caught up
     Promote(Promote),
     /// Remove a member permanently; its id cannot be used again
     Remove(Remove),
+}
+
+#[derive(Args)]
+struct SetVoters {
+    /// All addresses that should vote, separated by spaces or commas. Start a new instance first
+    #[arg(value_name = "HOST:PORT", required = true, value_delimiter = ',')]
+    addresses: Vec<String>,
+    /// Time to wait for new members to catch up, and for the votes to move
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "5m")]
+    wait: Duration,
 }
 
 #[derive(Args)]
@@ -91,6 +103,7 @@ impl Members {
         let status = status::current(&client, TIMEOUT)?;
         let names = Fleet::new(cluster, client.clone()).names(&status);
         match change {
+            Change::SetVoters(set) => set.run(&client),
             Change::Add(add) => add.run(&client, &status, &names),
             Change::Promote(promote) => promote.run(&client, &status, &names),
             Change::Remove(remove) => remove.run(&client, &status, &names),
@@ -141,6 +154,19 @@ pub(crate) fn role_and_state(status: &Status, id: NodeId) -> (&'static str, &'st
         None => "",
     };
     (role, state)
+}
+
+impl SetVoters {
+    fn run(&self, client: &Client) -> Result<(), Failure> {
+        let describe = || "waiting for the votes to move".to_owned();
+        progress::report(describe, || client.set_voters(&self.addresses, self.wait).wait())
+            .map_err(|error| Failure::of_superuser("a membership change", error))?;
+        print::note(format_args!(
+            "the voters are {}\ngive the instances this list as their founders, for their next start",
+            self.addresses.join(", ")
+        ));
+        Ok(())
+    }
 }
 
 impl Add {
@@ -225,10 +251,11 @@ impl Promote {
         let id = self.id;
         let name = names.brief(id);
         let describe = || format!("waiting for member {name} to catch up");
-        if !is_voter(status, id, names)? {
-            progress::report(describe, || retry(self.wait, || client.promote(id).wait()))
-                .map_err(|error| change_failure(error, names))?;
-        }
+        // This only checks that the id is that of a member, because `add_voter` would add any other.
+        is_voter(status, id, names)?;
+        let server = status.server_number(id);
+        progress::report(describe, || client.add_voter(server, self.wait).wait())
+            .map_err(|error| change_failure(error, names))?;
         print::note(format_args!("member {name} is a voter"));
         Ok(())
     }
@@ -270,8 +297,13 @@ impl TransferLeader {
         let names = Fleet::new(cluster, client.clone()).names(&status);
         if !is_voter(&status, to, &names)? {
             let name = names.brief(to);
+            let command = if status.voter_list.addresses.is_empty() {
+                format!("promote {to}")
+            } else {
+                "set-voters".to_owned()
+            };
             return Err(Failure::failed(format!(
-                "member {name} is a learner: run `quorate members promote {to}` first"
+                "member {name} is a learner: run `quorate members {command}` first"
             )));
         }
         transfer(&client, to, &names)

@@ -1,6 +1,7 @@
 //! Progress reports for steps that can take long.
 
 use std::{
+    io::{self, IsTerminal as _},
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
@@ -14,6 +15,14 @@ pub(crate) fn report<T>(describe: impl Fn() -> String + Sync, work: impl FnOnce(
     let start = Instant::now();
     let tick = || print::note(format_args!("{} ({} s)", describe(), start.elapsed().as_secs()));
     run_with_ticks(INTERVAL, &tick, work)
+}
+
+/// Like [`report`], but prints nothing unless standard error is a terminal.
+pub(crate) fn report_on_terminal<T>(
+    describe: impl Fn() -> String + Sync,
+    work: impl FnOnce() -> T,
+) -> T {
+    if io::stderr().is_terminal() { report(describe, work) } else { work() }
 }
 
 fn run_with_ticks<T>(interval: Duration, tick: &(dyn Fn() + Sync), work: impl FnOnce() -> T) -> T {

@@ -13,6 +13,23 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     parse(&decode(&bytes)).map_err(|why| Failure::in_file(file, why))
 }
 
+/// Describes the first line of a file that has swallowed the next setting, because it ends with a
+/// backslash, as a directory of Windows may.
+pub(crate) fn swallowed_setting(file: &Path) -> Option<String> {
+    let bytes = input::read_small(file).ok()?;
+    let text = decode(&bytes);
+    let is_comment = |line: &str| line.trim_start().starts_with(['#', '!']);
+    let swallows = |(line, next): (&str, &str)| {
+        let backslashes = line.len() - line.trim_end_matches('\\').len();
+        backslashes % 2 == 1 && !is_comment(line) && !line.ends_with("=\\") && next.contains('=')
+    };
+    let number = text.lines().zip(text.lines().skip(1)).position(swallows)? + 1;
+    Some(format!(
+        "line {number} ends with a backslash, which makes the next line a part of its value: \
+         remove the backslash, and write paths with /"
+    ))
+}
+
 /// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none.
 ///
 /// If the file has invalid bytes, as in a comment in Latin-1, only its ASCII characters are

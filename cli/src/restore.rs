@@ -14,14 +14,13 @@ use clap::{Args, ValueHint};
 use quorate::{
     Bytes, ClusterId, Config, Consistency, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    internal::{Fs as _, OsFs},
-    node::Image,
+    internal::{BackupSummary, Fs as _, OsFs, decode_backup},
 };
 
 use crate::{
     cluster::member_id,
     failure::Failure,
-    platform::file::{DIRECTORY_LOCK, lock_directory, when_unused},
+    platform::file::{DIRECTORY_LOCK, give_files_to_owner, lock_directory, when_unused},
     print, progress,
     serve::{
         server::{CLUSTER, Named, cluster_name, existing::STORE_DIR},
@@ -34,9 +33,10 @@ pub(crate) struct Restore {
     /// File written by `quorate backup`, or `-` for standard input
     backup: PathBuf,
     /// Name of the cluster, as configured on its members. Choose a new one for another
-    /// environment, or if data directories of the old cluster may return
-    #[arg(long, default_value = CLUSTER)]
-    name: String,
+    /// environment, or if data directories of the old cluster may return [default: the name in the
+    /// backup]
+    #[arg(long)]
+    name: Option<String>,
     /// Name of the ensemble, as for `serve`, in place of --name; with a zoo.cfg, its
     /// quorate.clusterName
     #[arg(long, value_name = "NAME", conflicts_with = "name", value_parser = Named(cluster_name))]
@@ -54,26 +54,64 @@ impl Restore {
     pub(crate) fn run(&self) -> Result<(), Failure> {
         self.check_directory()?;
         let id = self.member_id()?;
-        let backup = progress::report(|| "reading the backup".to_owned(), || self.read())
+        let mut backup = Vec::new();
+        let read = || decode_backup(crate::backup::open(&self.backup)?, |chunk| backup.push(chunk));
+        let summary = progress::report(|| "reading the backup".to_owned(), read)
             .map_err(|error| self.failure(&error))?;
+        let name = self.name(&summary)?;
+        let bytes = backup.iter().map(Bytes::len).sum();
+        // No other member can exist yet, so this one skips the time of listening for a cluster.
+        let config = Config::restoring(ClusterId::named(&name), id, [id], backup);
+        let config = summary.configure(config).found_at_once(true).build();
+        let config = config.map_err(|error| self.failure(&error))?;
+        // The member decodes the tree again, and one copy in memory is enough.
+        drop(summary);
         let in_data_dir = |error| Failure::io(&self.data, error);
         let staging = Staging::create(&self.data).map_err(in_data_dir)?;
         // Another restore may have finished since the first check.
         self.check_directory()?;
-        self.bootstrap(id, backup, &staging.path)?;
+        self.bootstrap(config, bytes, &staging.path)?;
+        self.hand_over(&staging.path);
         staging.commit().map_err(in_data_dir)?;
         print::note(format_args!(
             "{} is the first member of the new cluster `{}`, with id {id}\n\
              start the other members with empty data directories, and do not restore the backup \
              there: the cluster accepts writes once a majority of its voters has joined",
             self.data.display(),
-            self.name()
+            print::line(&name)
         ));
         Ok(())
     }
 
-    fn name(&self) -> &str {
-        self.cluster_name.as_deref().unwrap_or(&self.name)
+    /// Returns the name of the new cluster.
+    fn name(&self, backup: &BackupSummary) -> Result<String, Failure> {
+        let given = self.cluster_name.clone().or_else(|| self.name.clone());
+        let recorded = backup.label.as_ref().and_then(|label| label.cluster_name.clone());
+        // Every backup has a hash of the name, which can confirm the default of `quorate serve`.
+        let confirmed = (backup.cluster == ClusterId::named(CLUSTER)).then(|| CLUSTER.to_owned());
+        given.or(recorded).or(confirmed).ok_or_else(|| {
+            Failure::usage(format!(
+                "{} does not record the name of its cluster: pass the name that the members are \
+                 configured with in --name, or in --cluster-name for `quorate serve`",
+                self.backup.display()
+            ))
+        })
+    }
+
+    /// Gives the new `store` to the owner of the data directory, who probably runs the member.
+    fn hand_over(&self, store: &Path) {
+        let dir = self.data.display();
+        match give_files_to_owner(store, &self.data) {
+            Ok(true) => print::note(format_args!(
+                "the store belongs to root: if the member runs as another user, give it {dir} with \
+                 `chown -R`"
+            )),
+            Ok(false) => {}
+            Err(error) => print::note(format_args!(
+                "warning: cannot give the store to the owner of {dir}: {error}; do so with \
+                 `chown -R` before you start the member"
+            )),
+        }
     }
 
     /// Fails unless the data directory is empty or missing.
@@ -112,11 +150,10 @@ impl Restore {
         // The help of `--name` suggests a new name, but a server opens only a store of the cluster
         // that its zoo.cfg names. So a name other than the default, `CLUSTER`, must come from
         // `--cluster-name`, whose help mentions the zoo.cfg.
-        if self.name != CLUSTER {
+        if let Some(name) = self.name.as_ref().filter(|name| *name != CLUSTER) {
             return Err(Failure::usage(format!(
-                "--name {0}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
-                 of each server has `quorate.clusterName={0}`, use --cluster-name {0}",
-                self.name
+                "--name {name}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
+                 of each server has `quorate.clusterName={name}`, use --cluster-name {name}"
             )));
         }
         if let Some(id) = self.id.filter(|&id| id != myid) {
@@ -125,24 +162,15 @@ impl Restore {
         Ok(self.id.unwrap_or(myid))
     }
 
-    fn read(&self) -> io::Result<Vec<Bytes>> {
-        Image::read_backup(crate::backup::open(&self.backup)?)
-    }
-
     fn failure(&self, error: &dyn std::fmt::Display) -> Failure {
         Failure::failed(format!("cannot restore {}: {error}", self.backup.display()))
     }
 
-    /// Runs a single-member cluster in `dir` until the backup is committed.
-    fn bootstrap(&self, id: NodeId, backup: Vec<Bytes>, dir: &Path) -> Result<(), Failure> {
-        let bytes: usize = backup.iter().map(Bytes::len).sum();
-        let cluster = ClusterId::named(self.name());
-        // No other member can exist yet, so this one skips the time of listening for a cluster.
-        let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
-        let config = config.map_err(|error| self.failure(&error))?;
+    /// Runs a single-member cluster in `dir` until the backup, which has `bytes`, is committed.
+    fn bootstrap(&self, config: Config, bytes: usize, dir: &Path) -> Result<(), Failure> {
         let inbox = Inbox::new();
         // The member has no peers, so its transport leads nowhere.
-        let network = MemoryNetwork::new().connect(id, inbox.clone());
+        let network = MemoryNetwork::new().connect(config.id(), inbox.clone());
         let host = Host::builder(config)
             .transport(network, inbox)
             .open(dir)

@@ -63,6 +63,7 @@ impl Status {
                 "recover_after_seconds": status.recover_after.map(|wait| wait.as_secs()),
                 "members": status.members.len(),
                 "voters": voters,
+                "voter_list": status.voter_list.addresses,
                 "depends_on_one_voter": voters == 1,
                 "znodes": status.znodes,
                 "sessions": status.sessions,
@@ -103,6 +104,10 @@ impl Status {
             ("disk", format!("log {} bytes, snapshots {}", disk.log_bytes, disk.snapshot_bytes)),
         ] {
             print::say(&format!("{name:<12}{value}"))?;
+        }
+        if !status.voter_list.addresses.is_empty() {
+            let listed = Vec::from_iter(status.voter_list.addresses.iter().map(String::as_str));
+            print::say(&format!("{:<12}{}", "voter list", print::line(&listed.join(","))))?;
         }
         if let Some(upgrade) = &status.upgrade {
             let cause = match upgrade.held_back_by.len() {
@@ -146,7 +151,7 @@ pub(crate) fn current(
     let timed_out = || {
         Failure::unreachable(format!(
             "no member with a leader responded within {timeout:?}, or all were full or refused \
-             this client's secret or certificate; `quorate status` shows the cause"
+             this client's certificate; `quorate status` shows the cause"
         ))
     };
     loop {
@@ -178,13 +183,7 @@ pub(crate) fn troubles(status: &quorate::status::Status, names: &MemberNames) ->
     {
         troubles.push(cause.to_string());
     }
-    let silent = status.peers.iter().filter(|(id, peer)| {
-        let is_member = status.members.contains_key(id);
-        is_member && !peer.connected
-    });
-    troubles.extend(
-        silent.map(|(id, peer)| format!("member {id} does not answer at {}", peer.address)),
-    );
+    troubles.extend(silent_members(status).map(|(_, trouble)| trouble));
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
     // `configured` has the voters that this member's configuration lists, if any. `belongs` is
@@ -234,6 +233,15 @@ pub(crate) fn troubles(status: &quorate::status::Status, names: &MemberNames) ->
         troubles.push(format!("release {to} waits for these members to run it: {by}"));
     }
     troubles
+}
+
+/// Returns the members to which the one with this `status` has no connection, each with its trouble.
+pub(crate) fn silent_members(
+    status: &quorate::status::Status,
+) -> impl Iterator<Item = (NodeId, String)> {
+    let peers = status.peers.iter();
+    let silent = peers.filter(|(id, peer)| status.members.contains_key(id) && !peer.connected);
+    silent.map(|(&id, peer)| (id, format!("member {id} does not answer at {}", peer.address)))
 }
 
 /// The number of recent elections in the text. `--json` has all that the members remember.

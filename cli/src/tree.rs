@@ -1,22 +1,21 @@
-//! The `get`, `set`, `ls` and `rm` commands.
+//! The `get`, `set` and `ls` commands.
 
 use std::{
     fs::File,
     io::{self, IsTerminal as _},
     path::PathBuf,
-    sync::atomic::{AtomicU64, Ordering},
 };
 
 use clap::Args;
 use quorate::{
-    Client, Consistency, Path,
+    Consistency, Path,
     service::Service,
-    tree::{ChildRange, LimitName, List as ListRequest, Op, OpError, Outcome, Stat, Txn},
+    tree::{List as ListRequest, Op, Stat, Txn},
 };
 use serde_json::json;
 
 use crate::{
-    cluster::Cluster, cluster::path, failure::Failure, input, print, progress,
+    cluster::Cluster, cluster::path, failure::Failure, input, print,
     serve::server::PACKET_BYTES_MAX,
 };
 
@@ -46,10 +45,10 @@ pub(crate) struct Set {
     /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// New value; read from standard input if neither this nor --file is given
+    /// New value
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// Read the value from this file
+    /// Read the value from this file, or from standard input if it is `-`
     #[arg(long, short, conflicts_with = "value")]
     file: Option<PathBuf>,
     /// Fail unless the znode has this version, as shown by `get --json`
@@ -61,10 +60,17 @@ impl Set {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
         let data = match (self.value, self.file) {
             (Some(value), _) => value.into_bytes(),
+            (None, Some(file)) if file.as_os_str() == "-" => read_input()?,
             (None, Some(file)) => File::open(&file)
                 .and_then(|opened| input::read(opened, PACKET_BYTES_MAX))
                 .map_err(|error| too_large(&error).unwrap_or(Failure::in_file(&file, error)))?,
-            (None, None) => read_input()?,
+            // In a script, a variable that is not set leaves no argument.
+            (None, None) => {
+                return Err(Failure::usage(
+                    "the value is missing: give it as an argument, which may be '', or read it \
+                     from standard input with `--file -`",
+                ));
+            }
         };
         let client = cluster.client()?;
         // Without a version, the command uses a put, which also creates the znode and its missing
@@ -109,31 +115,52 @@ pub(crate) struct List {
     /// Print a table with the version, size and kind of each child
     #[arg(long, short)]
     long: bool,
+    /// List the full paths of all descendants, from one snapshot
+    #[arg(long, short)]
+    recursive: bool,
 }
 
 impl List {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let mut list = ListRequest::of(self.path.clone());
-        list.with_stat = self.long || cluster.json;
+        // In a subtree, a missing stat also shows that an ACL hides descendants.
+        list.with_stat = self.long || self.recursive || cluster.json;
         let mut rows = Vec::new();
-        loop {
-            let page = client.list(list.clone(), Consistency::Linearizable).wait()?;
-            for child in page.children {
-                // A child has no stat if its ACL hides the stat from this client.
-                let stat = child.stat.as_ref();
-                if cluster.json {
-                    let line = json!({ "name": child.name, "stat": stat.map(print::json_stat) });
-                    print::say(&print::json(&line))?;
-                } else if self.long {
-                    rows.push(child_row(&child.name, stat));
-                } else {
-                    print::say(&print::line(&child.name))?;
-                }
+        let mut show = |name: &str, stat: Option<&Stat>| {
+            if cluster.json {
+                let key = if self.recursive { "path" } else { "name" };
+                print::say(&print::json(&json!({ key: name, "stat": stat.map(print::json_stat) })))
+            } else if self.long {
+                rows.push(child_row(name, stat));
+                Ok(())
+            } else {
+                print::say(&print::line(name))
             }
-            match page.resume {
-                Some(name) => list.after = Some(name),
-                None => break,
+        };
+        if self.recursive {
+            // A scan takes a missing znode for one without children.
+            client.list(list.clone().limit(1), Consistency::Linearizable).wait()?;
+            let mut unreadable = 0;
+            let mut scan = client.scan(list.recursive(), Consistency::Linearizable).wait()?;
+            for child in scan.blocking() {
+                let child = child?;
+                unreadable += u64::from(child.stat.is_none());
+                show(
+                    child.path(&self.path).map_err(Failure::failed)?.as_str(),
+                    child.stat.as_ref(),
+                )?;
+            }
+            print::warn_of_unreadable(unreadable);
+        } else {
+            loop {
+                let page = client.list(list.clone(), Consistency::Linearizable).wait()?;
+                // A child has no stat if its ACL hides the stat from this client.
+                page.children
+                    .iter()
+                    .try_for_each(|child| show(&child.name, child.stat.as_ref()))?;
+                let Some(name) = page.resume else { break };
+                list.after = Some(name);
             }
         }
         if self.long && !cluster.json {
@@ -158,76 +185,3 @@ fn child_row(name: &str, stat: Option<&Stat>) -> Vec<String> {
     row.push(print::line(name));
     row
 }
-
-#[derive(Args)]
-pub(crate) struct Remove {
-    /// Path of the znode
-    #[arg(value_parser = path)]
-    path: Path,
-    /// Also delete all descendants; in steps if they exceed the limit of one transaction
-    #[arg(long, short)]
-    recursive: bool,
-    /// Fail unless the znode has this version, as shown by `get --json`
-    #[arg(long, value_name = "N", conflicts_with = "recursive")]
-    version: Option<u64>,
-}
-
-impl Remove {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let client = cluster.client()?;
-        if self.recursive {
-            let deleted = AtomicU64::new(0);
-            let describe = || format!("deleted {} znodes", deleted.load(Ordering::Relaxed));
-            let work = || delete_subtree(&client, &self.path, &deleted);
-            // In a script, a deletion that succeeds prints nothing.
-            return if io::stderr().is_terminal() {
-                progress::report(describe, work)
-            } else {
-                work()
-            };
-        }
-        match client.delete(&self.path, self.version).wait() {
-            Err(error) if matches!(error.op(), Some(OpError::NotEmpty { .. })) => {
-                Err(Failure::failed(format!("{error}: -r removes them, too")))
-            }
-            Err(error) => Err(error.into()),
-            Ok(_) => Ok(()),
-        }
-    }
-}
-
-/// Deletes a subtree, in one transaction if it fits, and otherwise in several steps. `deleted`
-/// counts the znodes that those steps have removed.
-fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(), Failure> {
-    let count = || deleted.load(Ordering::Relaxed);
-    let failed = |error: quorate::Error| match count() {
-        0 => Failure::from(error),
-        count => Failure::failed(format!(
-            "{error}; {count} znodes were deleted, so repeat the command for the rest"
-        )),
-    };
-    // If the subtree is too large, steps delete its children, and the loop then tries the whole
-    // again. That also deletes any child that was created meanwhile.
-    let step = ChildRange::of(path.clone()).limit(STEP_ZNODES);
-    loop {
-        let Err(error) = client.delete_tree(path).wait() else { return Ok(()) };
-        match error.op() {
-            Some(OpError::Limit { limit: LimitName::SubtreeNodes, .. }) => {}
-            // Another process has deleted the rest.
-            Some(OpError::NoNode { .. }) if count() > 0 => return Ok(()),
-            _ => return Err(failed(error)),
-        }
-        loop {
-            let written = client.delete_range(step.clone()).wait().map_err(failed)?;
-            let Outcome::DeletedRange { nodes, more } = written.outcome else { break };
-            deleted.fetch_add(nodes, Ordering::Relaxed);
-            if !more {
-                break;
-            }
-        }
-    }
-}
-
-/// The number of znodes in one step of a deletion. It is small, because other writes wait for each
-/// step.
-const STEP_ZNODES: u32 = 1_000;

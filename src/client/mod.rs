@@ -33,6 +33,7 @@ mod shared;
 pub(crate) mod state;
 pub(crate) mod states;
 pub(crate) mod streams;
+mod voter_list;
 mod voters;
 mod watcher;
 
@@ -344,8 +345,9 @@ impl Client {
     /// Promotes a learner that has caught up to voter. To wait for that, use
     /// [`promote_when_ready`](Self::promote_when_ready).
     ///
-    /// A cluster of `Member`s chooses its own voters, so a `Member` refuses promotions and
-    /// demotions with [`SubmitError::FoundersVote`](crate::error::SubmitError::FoundersVote).
+    /// A `Member` refuses promotions and demotions with
+    /// [`SubmitError::FoundersVote`](crate::error::SubmitError::FoundersVote). Use
+    /// [`set_voters`](Self::set_voters) there.
     #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Promote(id))

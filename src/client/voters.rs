@@ -19,9 +19,9 @@ impl Client {
     /// also waits for an election, and for other changes of the membership. Dropping the result
     /// stops it after the present step.
     ///
-    /// The call looks only at the membership. It succeeds for a voter that is down, or whose loss
-    /// of its storage the leader has not noticed yet. So before you stop another server, ask that
-    /// one's [`may_stop`](crate::driver::Probes::may_stop).
+    /// The call succeeds only once the server has acknowledged a later log entry as a voter, with
+    /// the store that it has now. It therefore waits for a voter that is down, or that has just
+    /// lost its storage and is being replaced.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, server: quorate::NodeId)
@@ -87,11 +87,15 @@ impl Client {
         let ids = status.members.keys().copied();
         let ids = ids.filter(|&id| id == server || status.server_number(id) == server);
         let (voters, mut learners): (Vec<_>, Vec<_>) = ids.partition(|id| status.members[id].voter);
-        if !voters.is_empty() {
+        if let Some(&voter) = voters.first() {
             // With another id beside it, the voter has lost its store, and the leader replaces it.
             let is_replaced = voters.len() + learners.len() > 1;
             let under_way = RequestError::Membership(MembershipError::UnderWay);
-            return if is_replaced { Err(under_way.into()) } else { Ok(()) };
+            return if is_replaced {
+                Err(under_way.into())
+            } else {
+                self.confirm_vote(voter).await
+            };
         }
         if learners.is_empty() {
             learners.push(self.add_server(server, &status).await?);
@@ -103,10 +107,19 @@ impl Client {
         for learner in learners {
             result = self.promote(learner).await;
             if result.is_ok() {
-                break;
+                return self.confirm_vote(learner).await;
             }
         }
         result
+    }
+
+    /// Succeeds if `voter` still has its store. The leader refuses to promote a voter, but calls it
+    /// a member only after it has acknowledged a new entry.
+    async fn confirm_vote(&self, voter: NodeId) -> Result<(), Error> {
+        match self.promote(voter).await {
+            Err(error) if refusal(&error) == Some(&MembershipError::AlreadyMember(voter)) => Ok(()),
+            result => result,
+        }
     }
 
     /// Adds a learner for a server that has no member, and returns its id.

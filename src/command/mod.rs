@@ -24,7 +24,7 @@ use crate::{
     config::{Parameters, RecoveryWait},
     id::{LeaseId, NodeId, Origin, SecretHash, SessionId, StoreId, Zxid},
     item::put_delimited,
-    op::{Identities, Txn},
+    op::{Identities, Txn, VoterList},
     path::Path,
     proto::{self, command_record::Kind},
     release::Release,
@@ -94,6 +94,8 @@ pub(crate) enum Command {
     /// Replaces the cluster's limits. The intervals in `limits` (of ticks, elections and renewals)
     /// are ignored, because they are fixed at bootstrap.
     SetLimits { origin: Origin, limits: Parameters },
+    /// Replaces the list of voters, if `list` has the next version.
+    SetVoterList { origin: Origin, list: Box<VoterList> },
     /// Makes the state machine behave as in `release`, which every member must support. `origin` is
     /// `None` if the leader initiated it.
     RaiseRelease { origin: Option<Origin>, release: Release },
@@ -315,6 +317,10 @@ impl Command {
                 origin: Some(origin_to_proto(origin)),
                 limits: Some(limits.to_proto()),
             }),
+            Self::SetVoterList { origin, list } => Kind::SetVoterList(proto::SetVoterList {
+                origin: Some(origin_to_proto(origin)),
+                list: Some(list.to_proto()),
+            }),
             Self::RaiseRelease { origin, release } => Kind::RaiseRelease(proto::RaiseRelease {
                 origin: origin.as_ref().map(origin_to_proto),
                 release: release.to_u32(),
@@ -390,6 +396,11 @@ impl Command {
                     .filter(Parameters::are_possible)
                     .ok_or(CommandError::Field("limits"))?,
             },
+            Kind::SetVoterList(proto) => {
+                let list = proto.list.and_then(VoterList::from_proto);
+                let list = Box::new(list.ok_or(CommandError::Field("list"))?);
+                Self::SetVoterList { origin: origin(proto.origin)?, list }
+            }
             // Under a later release's rules, even known commands may have a different meaning.
             Kind::RaiseRelease(proto) if proto.release > Release::OWN.to_u32() => {
                 return Err(CommandError::UnknownKind);

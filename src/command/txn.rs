@@ -292,6 +292,7 @@ pub(crate) fn list_from_proto(proto: proto::ListRecord) -> Result<List, CommandE
         range: NameRange::new(bound(proto.start)?, bound(proto.end)?),
         is_recursive: proto.recursive,
         with_count: proto.with_count,
+        with_acl: false,
         // Only the client enforces this limit, so it is not encoded.
         scan_limit: u32::MAX,
     })

@@ -3,6 +3,8 @@
 //! Fields without a comment are described at their setters in [`ConfigBuilder`]. The *owner* of a
 //! node is the code that runs it, such as a `Member` or a `Host`.
 
+#[cfg(feature = "driver")]
+pub(crate) mod address;
 mod anchored;
 #[cfg(feature = "tracing")]
 mod events;
@@ -98,6 +100,7 @@ pub struct Config {
     /// Whether the node's owner chooses the voters. The node then refuses the promotions and
     /// demotions that others request, because the owner would undo them.
     pub(crate) owner_chooses_voters: bool,
+    pub(crate) cluster_name: Option<Arc<str>>,
     /// The only subtrees in which the application may store data, or `None` for no such limit.
     pub(crate) rebuildable: Option<Arc<[Path]>>,
     /// Whether this is a self-healing server: one with a fixed number, whose supervisor changes the
@@ -338,6 +341,7 @@ impl ConfigBuilder {
                 found_at_once: false,
                 owner_approves: None,
                 owner_chooses_voters: false,
+                cluster_name: None,
                 rebuildable: None,
                 heals: false,
                 addresses_by_number: false,
@@ -483,6 +487,12 @@ impl ConfigBuilder {
     /// many waiting members as are needed for a quorum, restart them, and remove it afterwards.
     pub fn accept_cut_tail(mut self, accept: bool) -> Self {
         self.config.accept_cut_tail = accept;
+        self
+    }
+
+    /// Sets the name from which the cluster's id was derived, for the labels of backups.
+    pub(crate) fn cluster_name(mut self, name: &str) -> Self {
+        self.config.cluster_name = Some(name.into());
         self
     }
 

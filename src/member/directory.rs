@@ -8,8 +8,9 @@ use std::{fmt::Write as _, iter, time::Duration};
 
 use crate::{
     collections::{self, SmallMap},
+    config::address::is_address,
     id::{Lineage, NodeId},
-    tcp::is_address,
+    op::ADDRESS_BYTES_MAX,
 };
 
 /// The addresses that an instance announces.
@@ -199,8 +200,6 @@ fn lineage_line(lineage: Lineage) -> String {
 pub(super) const LOCATIONS_MAX: usize = 256;
 /// The number of addresses of one instance beside its preferred one.
 pub(super) const ALTERNATES_MAX: usize = 3;
-/// The limit on an address, which has room for the longest DNS name and a port.
-const ADDRESS_BYTES_MAX: usize = 260;
 /// The time for which a former member is still dialed.
 const RETENTION: Duration = Duration::from_secs(60);
 

@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
 use super::{
+    announcement,
     introduction::{InstanceStage, Introduction},
     peers::{Peers, Responder},
     settings::Settings,
@@ -301,7 +302,15 @@ impl Discovery<'_> {
                 // The check's message is reused, with the results of the probes in place of the
                 // bare names.
                 let silent = founders.iter().filter(|address| names.contains(&name(address)));
-                BootstrapWait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
+                let text = BootstrapWait::SilentFounders(vec![name(&self.describe(silent))]);
+                match self.listener_remedy() {
+                    Some(remedy) => format!(
+                        "{text}. This instance listens on {}, where no founder address can lead: \
+                         {remedy}",
+                        self.settings.listen
+                    ),
+                    None => text.to_string(),
+                }
             }
             BootstrapWait::Shared(founder) => {
                 // Several processes answer at one founder address. With only one socket address,
@@ -329,14 +338,27 @@ impl Discovery<'_> {
 
     /// Lists addresses, each with the result of its latest probe.
     fn describe<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> String {
-        addresses.map(|address| self.describe_address(address)).collect::<Vec<_>>().join(", ")
+        let described = addresses.map(|address| describe_address(self.peers, address));
+        described.collect::<Vec<_>>().join(", ")
     }
 
-    fn describe_address(&self, address: &str) -> String {
-        match self.peers.result(address).map(|result| &result.responder) {
-            Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
-            _ => format!("{address} (no member has responded yet)"),
-        }
+    /// Returns the remedy if the listener serves no address of the kind that the founders have,
+    /// such as IPv6.
+    fn listener_remedy(&self) -> Option<String> {
+        // With the application's own streams, there is no listener.
+        let listen = Some(self.settings.listen).filter(|listen| listen.port() != 0)?;
+        let sockets = self.settings.founders.iter().flat_map(|name| self.peers.sockets(name));
+        let remedies = sockets.map(|socket| announcement::remedy(&socket.to_string(), listen));
+        remedies.collect::<Option<Vec<_>>>()?.pop()
+    }
+}
+
+/// Returns `address` with the result of its latest probe.
+pub(super) fn describe_address(peers: &Peers, address: &str) -> String {
+    match peers.result(address).map(|result| &result.responder) {
+        Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
+        Some(Responder::Several) => format!("{address} (it leads to several instances)"),
+        _ => format!("{address} (no member has responded yet)"),
     }
 }
 

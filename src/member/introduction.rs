@@ -44,7 +44,7 @@ pub(super) struct Introduction {
     /// The sender's addresses. `address` is empty until the sender knows whether it is a founder,
     /// and is only a port, such as `:7001`, until the sender knows its IP address.
     pub(super) location: Location,
-    /// The founders in the sender's configuration.
+    /// The list of voters of the sender's cluster or, without one, its configured founders.
     pub(super) founders: BTreeSet<String>,
     /// In a response, the source IP address of the request, from which the caller learns its own.
     pub(super) seen: String,

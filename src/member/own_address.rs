@@ -1,6 +1,7 @@
 //! The addresses that an instance announces for itself (docs/design/instances.md, "Addresses").
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -41,6 +42,11 @@ impl OwnAddress {
         self.remembered = founder.map(|address| (address, now + DNS_CACHE_MAX));
     }
 
+    /// Drops a claim without proof if its address is no longer among the `founders`.
+    pub(super) fn forget_unless_among(&mut self, founders: &BTreeSet<String>) {
+        self.remembered.take_if(|(address, _)| !founders.contains(address));
+    }
+
     /// Records the source address that the peer at `address` saw, and that of the local socket.
     /// They differ behind NAT or a proxy.
     pub(super) fn observe(&mut self, address: &str, seen: Option<IpAddr>, local: Option<IpAddr>) {
@@ -55,11 +61,12 @@ impl OwnAddress {
     pub(super) fn update(
         &mut self,
         settings: &Settings,
+        founders: &BTreeSet<String>,
         peers: &Peers,
         id: Option<NodeId>,
         now: Duration,
     ) {
-        self.verified = self.choose_founder(settings, peers, id, now);
+        self.verified = self.choose_founder(settings, founders, peers, id, now);
 
         if let Some((address, expires_at)) = &self.remembered {
             if now >= *expires_at || self.verified.as_ref() == Some(address) {
@@ -81,25 +88,31 @@ impl OwnAddress {
     fn choose_founder(
         &self,
         settings: &Settings,
+        founders: &BTreeSet<String>,
         peers: &Peers,
         id: Option<NodeId>,
         now: Duration,
     ) -> Option<String> {
-        for founder in &settings.founders {
+        for founder in founders {
             if peers.is_itself(founder) && Some(settings.founder_id(founder)) == id {
                 return Some(founder.clone());
             }
         }
-        if let Some(current) = &self.verified {
+        if let Some(current) = self.verified.as_ref().filter(|own| founders.contains(*own)) {
             if may_still_lead_here(current, peers, now) || Mutant::KeepsVote.active() {
                 return Some(current.clone());
             }
         }
-        settings.founders.iter().find(|founder| peers.is_itself(founder)).cloned()
+        founders.iter().find(|founder| peers.is_itself(founder)).cloned()
     }
 
     /// Returns the location to announce, without the fields that describe the node.
-    pub(super) fn location(&self, settings: &Settings, peers: &Peers) -> Location {
+    pub(super) fn location(
+        &self,
+        settings: &Settings,
+        founders: &BTreeSet<String>,
+        peers: &Peers,
+    ) -> Location {
         let remembered = self.remembered.as_ref().map(|(address, _)| address);
         let founder = remembered.or(self.verified.as_ref()).cloned();
         if let Some(address) = &settings.advertise {
@@ -108,7 +121,7 @@ impl OwnAddress {
 
         // Peers know an instance without a founder address by its `address`. None is therefore
         // announced until this instance has found its founder address, or has probed them all.
-        let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
+        let is_undecided = founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
         }

@@ -280,6 +280,16 @@ impl Peers {
         })
     }
 
+    /// Returns the socket addresses to which `address` has last resolved.
+    pub(super) fn sockets(&self, address: &str) -> impl Iterator<Item = SocketAddr> {
+        self.probes
+            .get(address)
+            .into_iter()
+            .flat_map(|probe| probe.sockets.keys())
+            .flatten()
+            .copied()
+    }
+
     /// Returns the socket addresses of `address` at which an instance has responded.
     pub(super) fn answering_sockets(&self, address: &str) -> Vec<SocketAddr> {
         let Some(probe) = self.probes.get(address) else { return Vec::new() };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
+use crate::{collections::CollectOrdered, config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
 
 /// One change of the membership or of the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -40,9 +40,10 @@ pub(super) struct ObservedMembership<'a> {
     pub(super) applicants: Vec<NodeId>,
     /// The desired number of voters, or 0 if the leader knows no founders.
     pub(super) founder_count: usize,
-    /// Whether all reachable voters list the same founders. A later leader with another list could
-    /// undo a demotion.
+    /// Whether any later leader has the same list. One with another list could undo a demotion.
     pub(super) may_demote: bool,
+    /// Whether an operator has just changed the list, so that nobody expects an unlisted voter back.
+    pub(super) is_moving: bool,
     /// Whether the cluster was restored from a backup, and does not serve until a majority of the
     /// founders vote. That keeps two restores of one backup from both serving.
     pub(super) awaits_restored_voters: bool,
@@ -103,17 +104,35 @@ impl<'a> ObservedMembership<'a> {
 
     /// Returns whether the changes lead to the promotion of `learner`, if nothing else happens.
     pub(super) fn will_promote(mut self, learner: NodeId) -> bool {
-        // The loop plays the changes through. Each member is promoted, demoted and removed at most
-        // once, and may also get the leadership, which makes four changes.
+        self.play_through().contains(&ClusterChange::Promote(learner))
+    }
+
+    /// Returns whether the changes give the votes to exactly the founders, if nothing else happens.
+    pub(super) fn will_match_founders(mut self) -> bool {
+        self.play_through();
+        self.matches_founders()
+    }
+
+    /// Returns whether each founder address has one voter, and there is no other.
+    pub(super) fn matches_founders(&self) -> bool {
+        let claims = self.voters().filter_map(|voter| voter.claim).collect_set();
+        claims.len() == self.founder_count && self.voters().count() == self.founder_count
+    }
+
+    /// Applies the changes one after another, and returns them.
+    fn play_through(&mut self) -> Vec<ClusterChange> {
+        let mut played = Vec::new();
+        // Each member is promoted, demoted and removed at most once, and may also get the
+        // leadership, which makes four changes.
         for _ in 0..4 * self.members.len() {
-            match self.changes().first().copied() {
+            let Some(&change) = self.changes().first() else { break };
+            match change {
                 // The state of an applicant is unknown, so no prediction is possible beyond its
                 // arrival.
-                None | Some(ClusterChange::Add(_)) => break,
-                Some(ClusterChange::Promote(id)) if id == learner => return true,
-                Some(ClusterChange::HandOver(id)) => self.leader = id,
-                Some(ClusterChange::Remove(id)) => self.members.retain(|member| member.id != id),
-                Some(ClusterChange::Promote(id) | ClusterChange::Demote(id)) => {
+                ClusterChange::Add(_) => break,
+                ClusterChange::HandOver(id) => self.leader = id,
+                ClusterChange::Remove(id) => self.members.retain(|member| member.id != id),
+                ClusterChange::Promote(id) | ClusterChange::Demote(id) => {
                     for member in &mut self.members {
                         if member.id == id {
                             member.is_voter = !member.is_voter;
@@ -121,8 +140,9 @@ impl<'a> ObservedMembership<'a> {
                     }
                 }
             }
+            played.push(change);
         }
-        false
+        played
     }
 
     fn voters(&self) -> impl Iterator<Item = &ObservedMember<'a>> {
@@ -225,7 +245,8 @@ impl<'a> ObservedMembership<'a> {
     /// Returns whether `voter` is silent and is not expected back, because it is a stand-in or
     /// another member has taken over its address.
     fn is_gone(&self, voter: &ObservedMember<'a>) -> bool {
-        if voter.claim.is_none() && voter.silent_for >= STAND_IN_SILENCE_MAX {
+        let unlisted_max = if self.is_moving { REPLACED_SILENCE_MAX } else { STAND_IN_SILENCE_MAX };
+        if voter.claim.is_none() && voter.silent_for >= unlisted_max {
             return true;
         }
         voter.silent_for >= REPLACED_SILENCE_MAX
@@ -382,6 +403,7 @@ mod tests {
             applicants: Vec::new(),
             founder_count: 3,
             may_demote: true,
+            is_moving: false,
             awaits_restored_voters: false,
             lacks_stand_in: false,
         }
@@ -424,6 +446,21 @@ mod tests {
         assert!(!alone(vec![voter(1, "a"), learner(4, "c")]), "new voters come in pairs");
         assert!(alone(vec![voter(1, "a"), learner(2, "b"), learner(4, "c")]));
         assert!(!will_vote(&[learner(3, "c"), learner(4, "x")]), "another learner is promoted");
+    }
+
+    #[test]
+    fn a_new_list_is_reached_only_if_no_healthy_voter_must_go_beside_a_dead_one() {
+        let dead = |number, address| silent(voter(number, address), REPLACED_SILENCE_MAX);
+        let is_reached = |others: &[ObservedMember<'static>]| {
+            ObservedMembership { is_moving: true, ..cluster(others) }.will_match_founders()
+        };
+        assert!(is_reached(&[dead(3, "x"), learner(4, "c")]));
+        assert!(is_reached(&[voter(3, "x"), learner(4, "c")]));
+        assert!(is_reached(&[voter(3, "c"), voter(4, "x"), dead(5, "y")]));
+        assert!(is_reached(&[dead(3, "c")]), "it keeps its vote");
+        assert!(!is_reached(&[dead(3, "c"), voter(4, "x")]));
+        assert!(!is_reached(&[voter(3, "x")]));
+        assert_eq!(changes(&[dead(3, "x"), learner(4, "c")]), [], "a stand-in gets more time");
     }
 
     #[test]

@@ -18,6 +18,9 @@ pub(crate) struct Settings {
     /// The name of the cluster.
     pub(crate) cluster: String,
     pub(crate) founders: BTreeSet<String>,
+    /// Whether the founders' addresses end with this process, so that the cluster must not keep
+    /// them as its list of voters.
+    pub(crate) are_founders_temporary: bool,
     /// Further addresses at which to look for members.
     pub(crate) seeds: BTreeSet<String>,
     /// Whether empty founders bootstrap without first listening for an existing cluster.

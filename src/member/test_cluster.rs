@@ -4,12 +4,10 @@ use std::{fmt, mem, sync::Arc, thread, time::Duration};
 
 use parking_lot::Mutex;
 
-use super::{
-    Builder, Member, MemberError, POLL_INTERVAL, Transition,
-    builder::{FOUNDERS_MAX, InProcess},
-};
+use super::{Builder, Member, MemberError, POLL_INTERVAL, Transition, builder::InProcess};
 use crate::{
     client::Client,
+    op::FOUNDERS_MAX,
     tcp::{Connect, Streams},
     wal::MemoryFs,
 };

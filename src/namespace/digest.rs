@@ -105,6 +105,7 @@ pub(super) struct Head<'a> {
     pub(super) lineage: Lineage,
     /// The clusters that this one was restored from or has replaced, and its cluster wait.
     pub(super) ancestry: &'a Ancestry,
+    pub(super) voter_list: Option<&'a crate::op::VoterList>,
     /// Whether a keep-alive can lower the TTL of its session below the cluster's minimum.
     pub(super) allows_short_sessions: bool,
     pub(super) zxid: Zxid,
@@ -140,7 +141,7 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
         // stand for a cluster that no longer waits.
         hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
     }
-    // The numbers 1 to 3 are tags, which tell these optional fields apart.
+    // The numbers 1 to 4 are tags, which tell these optional fields apart.
     if head.allows_short_sessions {
         hash.word(1);
     }
@@ -151,6 +152,10 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if let Some(inherited) = head.ancestry.inherited {
         hash.word(3);
         hash.word(inherited.into());
+    }
+    if let Some(list) = head.voter_list {
+        hash.word(4);
+        hash.bytes(&list.to_proto().encode_to_vec());
     }
     if let Some(cluster_wait) = head.ancestry.recovery {
         hash.word(cluster_wait.wait.encode().into());

@@ -3,7 +3,7 @@
 //! A clone shares its memory with the original and does not see later changes, so it is *frozen*.
 //! Snapshots are encoded from such a clone while further commands are applied.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use super::{
     digest::{self, Digest, Sum},
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     config::Parameters,
     id::{Lineage, Zxid},
+    op::VoterList,
     release::Release,
 };
 
@@ -34,6 +35,8 @@ pub(crate) struct Frozen {
     pub(super) lineage: Lineage,
     /// The clusters that this one was restored from, or has replaced.
     pub(super) ancestry: Ancestry,
+    /// `None` until a leader has recorded it.
+    pub(super) voter_list: Option<Arc<VoterList>>,
     /// Whether a keep-alive can lower the TTL of its session below the minimum
     /// (docs/design/sessions.md, "Short sessions").
     pub(super) allows_short_sessions: bool,
@@ -62,6 +65,7 @@ impl Frozen {
             release: self.release,
             lineage: self.lineage,
             ancestry: &self.ancestry,
+            voter_list: self.voter_list.as_deref(),
             allows_short_sessions: self.allows_short_sessions,
             zxid: self.zxid,
             clock_us: self.clock_us,

@@ -39,7 +39,7 @@ impl Tree {
         let mut progress = PageProgress::default();
         let head = self.visit_page(parent, list, may_read, &mut progress, &mut |child| {
             let data = child.value.map(Value::shared_data);
-            children.push(Child { name: child.name.to_owned(), stat: child.stat, data });
+            children.push(Child { name: child.name.to_owned(), stat: child.stat, data, acl: None });
         });
         (Page { children, ..head }, (progress.looks - progress.added) as u64)
     }
@@ -131,12 +131,14 @@ pub(super) struct ChildRef<'a> {
     pub(super) stat: Option<Stat>,
     /// The value, if the child includes its data.
     pub(super) value: Option<&'a Value>,
+    /// The encoded size of its ACL, if the list asks for that.
+    acl_bytes: usize,
 }
 
 impl ChildRef<'_> {
     /// Returns the [`child_bytes`] of the child.
     fn bytes(&self) -> usize {
-        listed_bytes(self.name, self.stat.is_some(), self.value.map(Value::data))
+        listed_bytes(self.name, self.stat.is_some(), self.value.map(Value::data)) + self.acl_bytes
     }
 }
 
@@ -256,7 +258,7 @@ impl<'a> Cursor<'a> {
         let list = self.list;
         // The list needs only the names, so the znode was not looked up.
         let Some(znode) = self.znode else {
-            return Some(ChildRef { name: self.name(), stat: None, value: None });
+            return Some(ChildRef { name: self.name(), stat: None, value: None, acl_bytes: 0 });
         };
         let readable = (self.may_read)(&self.path, znode);
         let is_ephemeral = znode.owner.is_some();
@@ -277,6 +279,10 @@ impl<'a> Cursor<'a> {
             name: self.name(),
             stat: (list.with_stat && readable).then(|| znode.stat()),
             value: (list.with_data && readable).then_some(&znode.value),
+            acl_bytes: match znode.acl() {
+                Some(acl) if list.with_acl => crate::command::access::acl_to_bytes(acl).len(),
+                _ => 0,
+            },
         })
     }
 }

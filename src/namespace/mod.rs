@@ -42,11 +42,12 @@ mod rules;
 mod scans;
 mod session;
 mod sessions;
-mod snapshot;
+pub(crate) mod snapshot;
 mod table;
 mod tree;
 mod unused;
 mod view;
+mod voter_list;
 mod walk;
 mod weight;
 mod znode;
@@ -140,6 +141,7 @@ impl Namespace {
             release: Release::FIRST,
             lineage: Lineage::NONE,
             ancestry: Ancestry::default(),
+            voter_list: None,
             allows_short_sessions: false,
             zxid: Zxid::ZERO,
             clock_us: 0,
@@ -261,6 +263,10 @@ impl Namespace {
             }
             Command::SetLimits { origin, limits } => {
                 self.set_limits(&limits);
+                Applied::Administered { origin }
+            }
+            Command::SetVoterList { origin, ref list } => {
+                self.set_voter_list(list);
                 Applied::Administered { origin }
             }
             Command::RaiseRelease { origin, release } => {

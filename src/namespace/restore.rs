@@ -96,6 +96,11 @@ impl Namespace {
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
             ..Ancestry::default()
         };
+        // A backup may be restored anywhere, and must not lead that cluster to the original's
+        // voters.
+        if kind == RestoreKind::Backup && !Mutant::RestoreKeepsVoters.active() {
+            state.voter_list = None;
+        }
         state.release = state.release.max(super::rules::ANCESTRY_SINCE);
         state.sessions = Sessions::starting_at(next_id);
         state.history = History::new(state.zxid);

@@ -53,6 +53,8 @@ pub(super) struct Rules {
     pub(super) has_lasting_writes: bool,
     /// A user's value, ACL or quota makes a transient container persistent.
     pub(super) keeps_written_containers: bool,
+    /// `Command::SetVoterList` has an effect.
+    pub(super) has_voter_list: bool,
 }
 
 impl Rules {
@@ -80,6 +82,7 @@ impl Rules {
             starts_zxids_at_clock: release >= Release::V0_10,
             has_lasting_writes: release >= Release::V0_10,
             keeps_written_containers: release >= Release::V0_10,
+            has_voter_list: release >= Release::V0_10,
         }
     }
 }

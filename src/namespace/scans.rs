@@ -18,7 +18,7 @@ use crate::{
         Change, Namespace, ScanPage, View, history::VALUE_BYTES, list::PageProgress,
         protos::put_child, znode::Value,
     },
-    op::{Identities, List, OpError, Page, Stat},
+    op::{Acl, Identities, List, OpError, Page, Rights, Stat},
 };
 
 /// The snapshots of the scans that are in progress.
@@ -254,7 +254,11 @@ impl PageReader {
         self.progress.pause_after(looks);
         let head = view.visit_page(&self.list, &mut self.progress, &mut |child| {
             let data = child.value.map(Value::data);
-            put_child(child.name, child.stat.as_ref(), data, &mut self.children);
+            let acl = child.value.filter(|_value| self.list.with_acl).map(|value| {
+                let acl = value.acl().cloned().unwrap_or_else(Acl::open);
+                if acl.allows(view.identities(), Rights::ADMIN) { acl } else { acl.masked() }
+            });
+            put_child(child.name, child.stat.as_ref(), data, acl.as_ref(), &mut self.children);
         });
         match head {
             Err(OpError::NoNode { .. }) => {

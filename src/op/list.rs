@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::Acl;
 use crate::{
     op::{NameBounds, Stat},
     path::{Path, PathError},
@@ -45,6 +46,8 @@ pub struct List {
     pub(crate) range: NameRange,
     pub(crate) is_recursive: bool,
     pub(crate) with_count: bool,
+    /// Whether each child with data has its ACL too. Only a scan heeds this.
+    pub(crate) with_acl: bool,
     /// The most znodes that a scan yields, or `u32::MAX` for all. Only the client uses it, so it is
     /// not sent.
     pub(crate) scan_limit: u32,
@@ -105,6 +108,7 @@ impl List {
             range: NameRange::default(),
             is_recursive: false,
             with_count: false,
+            with_acl: false,
             scan_limit: u32::MAX,
         }
     }
@@ -276,6 +280,8 @@ pub struct Child {
     pub stat: Option<Stat>,
     /// The child's data, if it was requested and the caller may read the child.
     pub data: Option<Bytes>,
+    /// The child's ACL, if a scan has requested it.
+    pub(crate) acl: Option<Acl>,
 }
 
 impl Child {

@@ -12,6 +12,7 @@ mod persistence;
 mod range;
 pub(crate) mod reserved;
 mod txn;
+mod voter_list;
 
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::{
 };
 
 pub(crate) use self::persistence::{NOT_REBUILDABLE, Persistence};
+#[cfg(feature = "driver")]
+pub(crate) use self::voter_list::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, VoterChange};
 pub use self::{
     access::{
         AccessError, Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Subject,
@@ -33,6 +36,7 @@ pub use self::{
     list::{Child, Children, List, Page},
     range::ChildRange,
     txn::{Check, Field, Guard, Relation, Txn},
+    voter_list::VoterList,
 };
 pub(crate) use self::{
     list::NameRange,

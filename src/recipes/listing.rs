@@ -233,7 +233,7 @@ mod tests {
     }
 
     fn page_of(names: &[String]) -> Page {
-        let child = |name: &String| Child { name: name.clone(), stat: None, data: None };
+        let child = |name: &String| Child { name: name.clone(), stat: None, data: None, acl: None };
         let children = names.iter().map(child).collect();
         Page { children, resume: names.last().cloned(), stat: Stat::default(), count: None }
     }

@@ -175,15 +175,15 @@ pub enum SubmitError {
         instead: &'static str,
     },
     /// The cluster consists of [`Member`](crate::manual::deploying)s, whose leader would undo a
-    /// promotion or a demotion. List the instances that should vote in `founders` instead. With an
-    /// anchor, the leader chooses the voters.
+    /// promotion or a demotion. Call `Client::set_voters` instead. With an anchor, the leader
+    /// chooses the voters.
     #[error(
-        "the founders of this cluster are its voters, so a promotion or a demotion would be \
-         undone: list the instances that should vote in `founders`, and restart each instance"
+        "the leader of this cluster would undo a promotion or a demotion: list the addresses that \
+         should vote with `quorate members set-voters` or `Client::set_voters`, unless the \
+         cluster has an anchor"
     )]
     FoundersVote,
-    /// A member rejected a remote client's request as invalid. Correct the request as the error
-    /// describes.
+    /// The member rejected the request as invalid. Correct the request as the error describes.
     #[error("the member rejected the request: {why}")]
     Refused {
         /// The member's error message.
@@ -194,6 +194,14 @@ pub enum SubmitError {
     /// cluster, restart the client to use that one.
     #[error("no member is available: {tried}")]
     Unreachable {
+        /// The addresses that were tried, with the error for each.
+        tried: String,
+    },
+    /// No member has ever served this remote client, and those that answer refuse its credentials.
+    /// Give it a secret that they accept. The client keeps dialing them.
+    #[error("the members refuse this client's credentials: {tried}")]
+    #[non_exhaustive]
+    NotAuthenticated {
         /// The addresses that were tried, with the error for each.
         tried: String,
     },
@@ -259,6 +267,7 @@ impl SubmitError {
             | Self::Limits(_)
             | Self::NeedsRelease { .. }
             | Self::MemberTooOld { .. }
+            | Self::NotAuthenticated { .. }
             | Self::NotHere { .. }
             | Self::FoundersVote
             | Self::Refused { .. }
@@ -334,14 +343,14 @@ pub enum MembershipError {
     /// [`Status::member_id`](crate::status::Status::member_id) returns.
     #[error("id {0} is not a member")]
     NotAMember(NodeId),
-    /// The learner cannot be promoted until it has caught up. Retry, and check that all members
-    /// know its address.
+    /// The learner cannot be promoted until it has caught up, or the voter does not respond. Retry,
+    /// and check that it runs, and that all members know its address.
     #[error(
-        "learner {node} is {behind} entries behind: promote it when it has caught up; if it does \
-         not, check that all members know its address"
+        "member {node} is {behind} entries behind, or does not respond: retry when it has caught \
+         up; if it does not, check that it runs, and that all members know its address"
     )]
     NotCaughtUp {
-        /// The learner.
+        /// The member.
         node: NodeId,
         /// The number of log entries by which it lags.
         behind: u64,

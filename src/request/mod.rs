@@ -26,7 +26,7 @@ use crate::{
     namespace::{Change, ScanPage, View},
     op::{
         Acl, Detail, Event, EventKind, Filter, Identities, LeaseStat, List, Outcome, Owned, Page,
-        Quota, Stat, Txn, Usage,
+        Quota, Stat, Txn, Usage, VoterList,
     },
     path::Path,
 };
@@ -156,6 +156,9 @@ pub enum Request {
     ///
     /// Afterwards, no member can be downgraded to an earlier release.
     FinishUpgrade,
+    /// One step of `Client::set_voters`, which only a `Member` with founders accepts. The response
+    /// is [`Output::Reply`].
+    SetVoterList(Box<VoterList>),
 }
 
 impl Request {

@@ -245,6 +245,14 @@ pub enum Error {
         /// The hidden znodes, in the order of their paths.
         paths: Vec<Path>,
     },
+    /// `Client::set_voters` has not moved the votes to the requested addresses. The message has the
+    /// cause, and says whether the cluster goes on with the change. It is safe to repeat the call.
+    #[error("the voters are not the requested ones: {why}")]
+    #[non_exhaustive]
+    VotersNotSet {
+        /// The cause and its remedy.
+        why: String,
+    },
     /// The handle was created before a `fork`, and this is the child, which has none of the threads
     /// that serve it. Fork first, and then start the member or the client.
     #[error(
@@ -320,7 +328,7 @@ impl Error {
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
             Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,
             Self::Decode { .. } | Self::Encode { .. } | Self::NoThread { .. } => false,
-            Self::JobFailed { .. } | Self::Forked => false,
+            Self::JobFailed { .. } | Self::VotersNotSet { .. } | Self::Forked => false,
             Self::ChangesTooFast { .. } | Self::Hidden { .. } => false,
         }
     }

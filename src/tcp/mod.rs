@@ -59,7 +59,7 @@ mod tests;
 use std::{
     collections::BTreeMap,
     fmt, io,
-    net::{Ipv6Addr, SocketAddr, ToSocketAddrs},
+    net::{SocketAddr, ToSocketAddrs},
     sync::Arc,
     thread::JoinHandle,
 };
@@ -84,6 +84,7 @@ use self::{
     network::{LoopService, Network},
 };
 use crate::{
+    config::address::is_address,
     driver::{Inbox, MadeFor, NameProbes, Sockets, Transport},
     id::{ClusterId, NodeId},
     net::{EventLoop, LoopHandle},
@@ -238,22 +239,6 @@ pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, TcpError> {
         }
     }
     if peers.is_empty() { Err(wrong(text)) } else { Ok(peers) }
-}
-
-/// Returns whether `text` has the form `host:port`. A host with colons must be an IPv6 address,
-/// because in any other host a colon means that the text has a second port.
-///
-/// `http::uri::Authority` would accept `1=a:1` and `a,b:1`, and refuse `fe80::1%eth0:1`.
-pub(crate) fn is_address(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else {
-        return false;
-    };
-    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-    // An IPv6 address may end in a zone, as in `fe80::1%eth0`.
-    let (ip, zone) = bare.split_once('%').unwrap_or((bare, ""));
-    let is_name = |text: &str| text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
-    let is_v6 = ip.parse::<Ipv6Addr>().is_ok() && is_name(zone);
-    port.parse::<u16>().is_ok() && !host.is_empty() && (is_name(host) || is_v6)
 }
 
 fn checked_address(address: impl ToString) -> Result<String, TcpError> {

@@ -195,9 +195,9 @@ pub(crate) fn run_cells(run: &Run) -> Vec<String> {
         format::time(run.due_ms) + if run.is_requested { " (requested)" } else { "" },
         format::time(run.started_ms),
         format::duration(run.duration),
-        format::text(&run.instance, 48),
+        print::line(&run.instance),
         run.outcome.name().replace('_', " "),
-        format::text(&run.message, 200),
+        print::line(&run.message),
     ]
 }
 

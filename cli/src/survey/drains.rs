@@ -10,7 +10,7 @@ use quorate::{
 };
 
 use super::{Instances, Job, index};
-use crate::format;
+use crate::{format, print};
 
 /// A znode that drains the instances with one name.
 pub(crate) struct Marker {
@@ -32,9 +32,9 @@ pub(crate) struct Acls<'a> {
 impl Marker {
     /// Returns its name with its scope. The result is safe on a terminal.
     pub(crate) fn label(&self) -> String {
-        let mut label = format::text(&self.name, 128);
+        let mut label = print::line(&self.name);
         if let Some(path) = self.scope.znode().filter(|path| !path.is_root()) {
-            label += &format!(" in {}", format::text(path.as_str(), 100));
+            label += &format!(" in {}", print::line(path.as_str()));
         }
         if self.ignoring_jobs > 0 {
             let jobs = format::count(self.ignoring_jobs, "job");

@@ -105,7 +105,7 @@ pub(super) fn read(
             age: since(stat.mtime_ms, now_ms),
             partition: latest(znodes).job.partition(),
             // The name is escaped, and cut after 48 characters like the names in `instances`.
-            label: format::text(&failure.instance, 48),
+            label: crate::print::line(&failure.instance),
             instance: failure.instance,
             count: failure.count,
             message: Some(failure.message),

@@ -209,6 +209,13 @@ pub(super) fn outermost(paths: impl Iterator<Item = Path>) -> Vec<Path> {
     all.iter().filter(|path| !is_nested(path)).cloned().collect()
 }
 
+/// Returns whether the znode may be a claim of a running job, judged by its name and stat alone.
+pub(crate) fn may_be_claim(path: &Path, stat: &Stat) -> bool {
+    let is_in_part = path.parent().is_some_and(|parent| Part::parse(parent.name()).is_some());
+    let is_named = Contender::parse(path.name()).is_some() || is_uuid(path.name());
+    stat.owner.is_some() && (is_named || is_in_part || is_placeholder(path, stat))
+}
+
 /// Returns whether `name` starts with a UUID in hexadecimal, without hyphens.
 fn is_uuid(name: &str) -> bool {
     name.as_bytes().get(..32).is_some_and(|start| start.iter().all(u8::is_ascii_hexdigit))

@@ -18,7 +18,7 @@ use quorate::{
 };
 
 use super::{Claim, index};
-use crate::{failure::Failure, fleet::Loads, format};
+use crate::{failure::Failure, fleet::Loads, format, print};
 
 /// The reports of the sessions, and the other evidence of who owns each.
 #[derive(Default)]
@@ -111,19 +111,15 @@ impl Instances {
     pub(crate) fn label(&self, session: Option<SessionId>) -> String {
         let Some(session) = session else { return "a persistent znode".to_owned() };
         if let Some(SessionRecord { name, host, pid, .. }) = self.report(session) {
-            let host = (name != host).then(|| format::text(host, NAME_CHARS) + ", ");
-            return format!(
-                "{} ({}pid {pid})",
-                format::text(name, NAME_CHARS),
-                host.unwrap_or_default()
-            );
+            let host = (name != host).then(|| print::line(host) + ", ");
+            return format!("{} ({}pid {pid})", print::line(name), host.unwrap_or_default());
         }
         match self.connection(session) {
             Some((ClientKind::Gateway, address)) => {
-                format!("ZooKeeper client {} {session}", format::text(address, NAME_CHARS))
+                format!("ZooKeeper client {} {session}", print::line(address))
             }
             Some((ClientKind::Remote, address)) => {
-                format!("{} {session}", format::text(address, NAME_CHARS))
+                format!("{} {session}", print::line(address))
             }
             _ => format!("session {session}"),
         }
@@ -137,8 +133,7 @@ impl Instances {
         }
         // The survey reads the data of a holder's znode only if its session has no report. The data
         // is then shown as a hint to the owner.
-        let data =
-            claim.data.as_ref().map(|data| format!(" \"{}\"", format::text(data, NAME_CHARS)));
+        let data = claim.data.as_ref().map(|data| format!(" \"{}\"", print::line(data)));
         self.label(claim.session) + &data.unwrap_or_default()
     }
 
@@ -148,6 +143,17 @@ impl Instances {
             selector == report.name || selector == format!("{}:{}", report.name, report.pid)
         };
         selector == session.to_string() || self.report(session).is_some_and(is_named)
+    }
+
+    /// Returns whether `text`, which is in lower case, selects a session or is a part of its name,
+    /// its host or its pid.
+    pub(crate) fn mentions(&self, session: SessionId, text: &str) -> bool {
+        let has_selector = self
+            .report(session)
+            .is_some_and(|report| format!("{}:{}", report.name, report.pid).to_lowercase() == text);
+        has_selector
+            || session.to_string().to_lowercase() == text
+            || self.label(Some(session)).to_lowercase().contains(text)
     }
 
     /// Adds what the report of a holder says about its claim (docs/design/operating.md, "The age of
@@ -211,8 +217,6 @@ pub(super) fn since(then_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(if then_ms == 0 { 0 } else { now_ms.saturating_sub(then_ms) })
 }
 
-/// The length after which a name is cut in the output.
-const NAME_CHARS: usize = 48;
 /// The age up to which a failure is shown: twice the longest default delay of a restart. A job that
 /// keeps failing is thus shown without a gap, unless its own delay is longer.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);

@@ -18,12 +18,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Consistency, Path, Zxid, internal::operating::FailedJob};
+use quorate::{
+    Client, Consistency, Error, Path, Zxid,
+    internal::operating::{Contender, FailedJob, RecentFailure},
+    tree::{Child, List},
+};
 
 use self::index::Index;
 pub(crate) use self::{
     drains::{Acls, Marker},
-    index::Hidden,
+    index::{Hidden, may_be_claim},
     instances::Instances,
     job::{Claim, Job, Kind, ScheduleState},
     problems::{Problem, ProblemKind},
@@ -42,6 +46,9 @@ pub(crate) struct Survey {
     pub(crate) markers: Vec<Marker>,
     /// The znodes whose subtrees an ACL hides.
     pub(crate) hidden: Hidden,
+    /// The time since the last search of the whole subtree, if this survey has read only the jobs
+    /// that were known.
+    pub(crate) search_age: Option<Duration>,
 }
 
 /// Takes repeated surveys of one subtree.
@@ -60,6 +67,8 @@ struct Scan {
     ended_at: Instant,
     duration: Duration,
     znodes: u64,
+    /// The checksums of the paths of the jobs that had failed by then, and of those that it found.
+    checksums: BTreeSet<u32>,
     hidden: Hidden,
 }
 
@@ -108,8 +117,9 @@ impl Surveyor {
         let client = fleet.client.clone();
         let mut instances = Instances::read(&client, Consistency::Linearizable)?;
         // A report names a failed job only by the checksum of its path, which the scan resolves.
-        let mut index = Index::new(instances.failed_checksums());
-        let scans_all = self.is_scan_due();
+        let failed_checksums = instances.failed_checksums();
+        let scans_all = self.is_scan_due(&failed_checksums);
+        let mut index = Index::new(failed_checksums.clone());
         if scans_all {
             let start = Instant::now();
             // If the root is itself a job, two of its znodes may lie beside the root instead of
@@ -127,6 +137,7 @@ impl Surveyor {
                 ended_at: Instant::now(),
                 duration: start.elapsed(),
                 znodes: index.znodes,
+                checksums: failed_checksums,
                 hidden: index.hidden.clone(),
             });
         } else {
@@ -145,13 +156,16 @@ impl Surveyor {
         // An election whose only candidate has failed has no claim, but must still be listed.
         index.failed.extend(of_leaders.clone().map(|znode| znode.recipe.clone()));
         let mut jobs = assemble::jobs(&client, index)?;
-        self.add_vacant_elections(&mut jobs, &instances);
+        self.add_vacant_elections(&client, &mut jobs, &instances)?;
         jobs.sort_by(|one, other| one.path.cmp(&other.path));
         if scans_all {
             // Until the next full scan, surveys read only these jobs, failures and markers.
             let subtrees = jobs.iter().flat_map(Job::subtrees);
             let subtrees = subtrees.chain(of_leaders.map(|znode| znode.path.clone()));
             self.known = index::outermost(subtrees.chain(found_markers.iter().cloned()));
+            if let Some(scan) = &mut self.last_scan {
+                scan.checksums.extend(jobs.iter().map(|job| RecentFailure::checksum_of(&job.path)));
+            }
         }
         let now_ms = format::now_ms();
         let failures = failures::read(&client, &failure_znodes, &jobs, &instances, now_ms)?;
@@ -174,20 +188,30 @@ impl Surveyor {
         }
         let mut markers = drains::read(&client, &self.root, &found_markers)?;
         drains::apply(&client, &mut markers, &mut jobs, &instances)?;
-        Ok(Survey { now_ms, jobs, instances, markers, hidden })
+        let last_scan = if scans_all { None } else { self.last_scan.as_ref() };
+        let search_age = last_scan.map(|scan| scan.ended_at.elapsed() + scan.duration);
+        Ok(Survey { now_ms, jobs, instances, markers, hidden, search_age })
     }
 
     /// Returns whether to scan the whole subtree for new jobs, instead of reading only the known
-    /// ones. Scans get a small share of the time, unless they cost no more than those reads.
-    fn is_scan_due(&self) -> bool {
+    /// ones. Scans get a small share of the time, unless they cost no more than those reads. They
+    /// get a larger one if a job has `failed` that the last scan did not know.
+    fn is_scan_due(&self, failed: &BTreeSet<u32>) -> bool {
         self.last_scan.as_ref().is_none_or(|scan| {
-            scan.ended_at.elapsed() >= scan.duration * SCAN_PAUSE_FACTOR
+            let is_urgent = !failed.is_subset(&scan.checksums);
+            let factor = if is_urgent { URGENT_SCAN_PAUSE_FACTOR } else { SCAN_PAUSE_FACTOR };
+            scan.ended_at.elapsed() >= scan.duration * factor
                 || scan.znodes <= SMALL_TREE_ZNODES + ZNODES_PER_REQUEST * self.known.len() as u64
         })
     }
 
     /// Adds the elections that an earlier survey has seen, and that now have no candidate.
-    fn add_vacant_elections(&mut self, jobs: &mut Vec<Job>, instances: &Instances) {
+    fn add_vacant_elections(
+        &mut self,
+        client: &Client,
+        jobs: &mut Vec<Job>,
+        instances: &Instances,
+    ) -> Result<(), Error> {
         // A leader whose job has returned has left its election on purpose, so that is no vacancy.
         // `finished` has the czxids of the claims of such leaders.
         let finished: BTreeSet<&Zxid> =
@@ -202,7 +226,15 @@ impl Surveyor {
             }
         }
         self.elections.retain(|_, (_, seen)| seen.elapsed() < ELECTION_MEMORY);
-        jobs.extend(vacant.into_keys().map(|path| Job::new(path, Kind::Election)));
+        for path in vacant.into_keys() {
+            // The scan also misses an election, or its claims, that an ACL hides.
+            let children = index::children(client, List::of(path.clone()), Consistency::Local)?;
+            let is_claim = |child: &Child| Contender::parse(&child.name).is_some();
+            if children.is_some_and(|children| !children.iter().any(is_claim)) {
+                jobs.push(Job::new(path, Kind::Election));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -213,6 +245,8 @@ pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_DELAY: Duration = Duration::from_millis(1_500);
 /// The pause after a scan, in multiples of its duration. Scans thus take 2% of the time.
 const SCAN_PAUSE_FACTOR: u32 = 50;
+/// The same pause while an unknown job has failed.
+const URGENT_SCAN_PAUSE_FACTOR: u32 = 4;
 /// The size up to which a tree is cheap enough to scan for each survey.
 const SMALL_TREE_ZNODES: u64 = 10_000;
 /// The znodes that a scan reads in the time of one request.

@@ -212,12 +212,11 @@ fn in_partition(partition: Option<u32>) -> String {
 }
 
 fn quote(error: &str) -> String {
-    format!(": \"{}\"", format::text(error, MESSAGE_CHARS))
+    format!(": \"{}\"", crate::print::line(error))
 }
 
 /// The delay at which a due time is overdue. A shorter one may only be a difference between clocks.
 const OVERDUE_MIN: Duration = Duration::from_secs(10);
-const MESSAGE_CHARS: usize = 80;
 
 #[cfg(test)]
 mod tests {

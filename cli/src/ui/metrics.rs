@@ -43,6 +43,15 @@ pub(super) fn render(latest: &Latest) -> String {
         "znodes whose subtrees ACLs hide, with any jobs in them",
         hidden.collect(),
     );
+    let search_ages = survey.iter().map(|survey| {
+        let age = survey.value.search_age.unwrap_or_default() + survey.taken_at.elapsed();
+        (String::new(), age.as_secs())
+    });
+    gauge(
+        "quorate_jobs_search_age_seconds",
+        "time since the whole tree was searched for new jobs",
+        search_ages.collect(),
+    );
     let jobs = survey.iter().flat_map(|survey| &survey.value.jobs);
     let problems = jobs.flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let problems = problems.take(SERIES_MAX).map(|(job, problem)| {

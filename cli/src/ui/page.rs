@@ -23,6 +23,8 @@ pub(super) enum View {
 pub(super) struct Query {
     pub(super) path: String,
     pub(super) filter: String,
+    /// On the tree's page, the name after which the list of children continues.
+    pub(super) after: Option<String>,
     /// Counted from 0.
     pub(super) page: usize,
     /// Whether the tree's page shows the znode's value. It may be secret, so that takes a click.
@@ -64,12 +66,18 @@ impl View {
 }
 
 impl Query {
+    /// Returns the filter as it is compared: in lower case, and without the spaces of a paste.
+    pub(super) fn needle(&self) -> String {
+        self.filter.trim().to_lowercase()
+    }
+
     pub(super) fn parse(text: &str) -> Self {
         let mut query = Self::default();
         for (key, value) in form_urlencoded::parse(text.as_bytes()) {
             match &*key {
                 "path" => query.path = value.into_owned(),
                 "q" => query.filter = value.into_owned(),
+                "after" => query.after = Some(value.into_owned()),
                 "page" => query.page = value.parse().unwrap_or(0),
                 "value" => query.shows_value = true,
                 _ => {}

@@ -41,8 +41,12 @@ fn a_survivor_provides_a_backup_without_a_quorum() {
         output.contains("no leader")
     });
     let file = servers.path("backup");
-    assert_exit(&servers.run(&["backup", "--require-quorum", &file]), 5, "leader");
-    assert_exit(&servers.run(&["backup", &file]), 0, "warning: the cluster has no quorum");
+    assert_exit(&servers.run(&["backup", &file]), 5, "--stale");
+    assert_exit(
+        &servers.run(&["backup", "--stale", &file]),
+        0,
+        "warning: the cluster has no quorum",
+    );
     let backup = fs::read(&file).expect("it exists");
     assert!(String::from_utf8_lossy(&backup).contains("ultramarine"));
     servers.succeed(&["restore", &file, "--data", &servers.path("new")]);
@@ -161,4 +165,34 @@ fn a_restore_and_an_inspection_wait_for_a_file_that_a_scanner_has_open() {
     assert_exit(&server.run(&["restore", &backup, "--data", &data]), 0, "first member");
     scan(format!("{data}/MANIFEST"));
     assert!(server.say(&["inspect", &data]).contains("every checksum holds"));
+}
+
+#[test]
+fn a_restore_takes_the_name_from_the_backup_or_asks_for_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+    let secret = "0123456789abcdef";
+    fs::write(path("secret"), secret).unwrap();
+    let cluster = fixtures::cluster::Founders::new("orders", 1, folder.path());
+    let member = cluster.founder(0).secret(quorate::tcp::ClusterSecret::new(secret).unwrap());
+    let member = member.start().unwrap();
+    member.put("/a", "1").wait().unwrap();
+    let run = |arguments: &[&str]| quorate().args(arguments).output().unwrap();
+
+    let connect = ["--connect", &cluster.addresses()[0], "--secret-file", &path("secret")];
+    assert_exit(&run(&[&connect[..], &["backup", &path("new")]].concat()), 0, "wrote");
+    let facts = String::from_utf8(run(&["inspect", &path("new")]).stdout).unwrap();
+    assert!(facts.starts_with("cluster_name    orders\ntaken           20"), "{facts}");
+    assert_exit(&run(&["restore", &path("new"), "--data", &path("one")]), 0, "cluster `orders`");
+
+    let mut damaged = fs::read(path("new")).unwrap();
+    damaged[6] ^= 1;
+    fs::write(path("damaged"), damaged).unwrap();
+    assert_exit(&run(&["inspect", &path("damaged")]), 1, "label of the backup is damaged");
+
+    let image = member.client().image().wait().unwrap();
+    fs::write(path("old"), Vec::from_iter(image.chunks()).concat()).unwrap();
+    let restore = ["restore", &path("old"), "--data", &path("two")];
+    assert_exit(&run(&restore), 2, "does not record the name");
+    assert_exit(&run(&[&restore[..], &["--name", "orders"]].concat()), 0, "cluster `orders`");
 }

@@ -17,7 +17,7 @@ fn endless_input_is_refused_at_its_limit() {
     // last case, `myid` serves as an endless certificate.
     let small = "limit of 1048576 bytes";
     for (line, code, message) in [
-        ("set /a", 1, "limit of 67108864 bytes"),
+        ("set /a --file -", 1, "limit of 67108864 bytes"),
         ("set /a --file /dev/zero", 1, "limit of 67108864 bytes"),
         ("--config /dev/zero ls", 2, small),
         ("--secret-file /dev/zero ls", 2, "limit of 16777216 bytes"),

@@ -197,7 +197,7 @@ fn a_taken_lock_can_have_another_exit_code_than_a_lost_one() {
     let expected = attempt("0");
     assert!(expected.status.success() && expected.stderr.is_empty(), "{expected:?}");
     // Deleting its znode makes the holder lose the lock, which `-E` does not cover.
-    server.say(&["rm", "-r", "/job"]);
+    server.say(&["rm", "-r", "--force", "/job"]);
     assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
 }
 

@@ -9,6 +9,7 @@
 mod acls;
 mod backups;
 mod diagnosis;
+mod export;
 mod import;
 // These tests read devices such as `/dev/zero`.
 #[cfg(unix)]

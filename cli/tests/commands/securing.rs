@@ -70,6 +70,8 @@ impl Secured {
         cluster.start_instance("orders", "web-2");
         // The commands of the table read and write this znode.
         cluster.instances[1].put("/orders/mode", "off").wait().expect("it is open");
+        let line = r#"{"path":"/orders/loaded","data":"1"}"#;
+        fs::write(cluster.folder.path().join("orders.jsonl"), line).expect("written");
 
         // Run the first shell block of the guide, with the program under test on the `PATH`.
         let script = GUIDE.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
@@ -194,6 +196,10 @@ impl Secured {
         }
         let code = command.wait().code();
         let output = command.output();
+        // `rm` first reads the znode, which `--force` skips. The deletion is then denied.
+        if line.starts_with("rm ") && output.contains("--force") && !line.contains("--force") {
+            return self.assert_denied(user, &format!("{line} --force"));
+        }
         // The error must not suggest `--force`, which cannot overcome an ACL.
         let is_explained = output.contains("permission denied") && !output.contains("--force");
         assert!(code == Some(1) && is_explained, "{line} as {user}: {code:?}: {output}");

@@ -125,7 +125,8 @@ fn a_job_is_killed_when_its_permit_or_shared_lock_is_lost() {
         let mut server = Server::start();
         let mut holder = hold(&server, "holder", &[option]);
         // This deletes the holder's claim, which is the only child of `parent`.
-        server.say(&["rm", &format!("{parent}/{}", server.say(&["ls", parent]).trim())]);
+        let claim = format!("{parent}/{}", server.say(&["ls", parent]).trim());
+        server.say(&["rm", "--force", &claim]);
         assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
         assert!(holder.output().contains("lost lock /job"), "{}", holder.output());
 

@@ -186,7 +186,7 @@ impl Host {
 
         // The contender then asks for the check of its claim, and lists the queue.
         let [claim, list] = self.sent().try_into().unwrap();
-        let children = vec![Child { name, stat: None, data: None }];
+        let children = vec![Child { name, stat: None, data: None, acl: None }];
         let page = Page { children, resume: None, stat: Stat::default(), count: None };
         self.tell(list.number, reply(Ok(Outcome::Listed(page))));
         (acquire, claim.number)

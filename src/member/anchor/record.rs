@@ -7,11 +7,11 @@ use thiserror::Error;
 
 use crate::{
     collections::{CollectOrdered, SmallMap},
+    config::address::is_address,
     config::{MEMBERS_MAX, RecoveryWait, StoredPosition},
     consensus::{Commit, OfferId},
     id::{Lineage, NodeId},
     node::ListedVoters,
-    tcp::is_address,
 };
 
 /// The contents of an anchor.

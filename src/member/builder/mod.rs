@@ -6,7 +6,6 @@
 //! documented at the method that sets it.
 
 mod anchor;
-mod announcement;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +18,7 @@ use slog::Logger;
 use super::{
     Member, MemberError, Running,
     anchor::{OnReply, Patience, UnspawnedTask},
+    announcement,
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
@@ -29,14 +29,18 @@ use super::{
 };
 use crate::{
     collections::CollectOrdered,
-    config::{Config, ConfigBuilder, default_logger},
+    config::{
+        Config, ConfigBuilder,
+        address::{host_if_port_0, is_address, normalize},
+        default_logger,
+    },
     driver::{Driver, Host, HostContext, Inbox, SystemClock},
     id::{ClusterId, NodeId},
-    op::Identities,
+    op::{FOUNDERS_MAX, Identities},
     service::Service,
     tcp::{
         ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpError, TcpHandle, TcpOptions,
-        TcpTransport, is_address,
+        TcpTransport,
     },
     wal::{Fs, MemoryFs, OsFs},
 };
@@ -223,8 +227,12 @@ impl Builder {
         self
     }
 
-    /// Sets the addresses (`host:port`) of the instances that bootstrap the cluster and vote: one
-    /// to seven, usually three or five.
+    /// Sets the addresses (`host:port`) of the instances that bootstrap the cluster and become its
+    /// voters: one to seven, usually three or five.
+    ///
+    /// From then on, the cluster has its own list, which
+    /// [`Client::set_voters`](crate::Client::set_voters) changes. This option then serves only to
+    /// find the cluster, and a list that differs is a [warning](Member::health).
     ///
     /// Each address must lead to one instance. With a name that resolves to several, or the address
     /// of a load balancer, no cluster is bootstrapped. List such a name in [`seeds`](Self::seeds).
@@ -353,7 +361,8 @@ impl Builder {
     /// Sets the `host:port` at which other instances reach this one.
     ///
     /// This is needed only if the port is remapped, or if the address is neither a founder address,
-    /// the listening address, nor the source address of this instance's connections.
+    /// the listening address, nor the source address of this instance's connections. A founder
+    /// also needs it if it cannot connect to its own address, as behind many NAT routers.
     pub fn advertise(mut self, address: impl ToString) -> Self {
         self.advertise = Some(normalize(&address));
         self
@@ -614,6 +623,8 @@ impl Builder {
                 .iter()
                 .map(|address| replace_port_0(address, port))
                 .collect_set(),
+            are_founders_temporary: self.in_process.is_some()
+                || self.founders.iter().any(|address| host_if_port_0(address).is_some()),
             seeds: self.seeds.clone(),
             found_at_once: self.found_at_once,
             never_found: self.never_found,
@@ -634,8 +645,10 @@ impl Builder {
 
         let customize = Arc::clone(&self.configure);
         let logger = self.logger.clone();
-        let configure =
-            Box::new(move |config: ConfigBuilder| customize(config.logger(logger.clone())));
+        let name = self.cluster.clone();
+        let configure = Box::new(move |config: ConfigBuilder| {
+            customize(config.logger(logger.clone()).cluster_name(&name))
+        });
         let transport = transport.clone();
         let shared = host_context.clone();
         let make_host = Box::new(move |config: Config, log, restored| {
@@ -721,17 +734,6 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// Normalizes an address for comparison. Host names are case-insensitive.
-pub(super) fn normalize(address: &impl ToString) -> String {
-    address.to_string().trim().to_lowercase()
-}
-
-/// Returns the host of an address whose port is 0.
-fn host_if_port_0(address: &str) -> Option<&str> {
-    let (host, port) = address.rsplit_once(':')?;
-    if port.parse() == Ok(0_u16) { Some(host) } else { None }
-}
-
 /// Returns `address`, with `port` in place of its own port if that is 0.
 fn replace_port_0(address: &str, port: u16) -> String {
     match host_if_port_0(address) {
@@ -785,7 +787,3 @@ fn anchor_handler(
 fn random() -> Result<[u8; 16], MemberError> {
     crate::random::bytes().map_err(|why| MemberError::NoRandomness { why })
 }
-
-/// The number of founders that may be listed. More voters slow down every write, and add little
-/// safety.
-pub(super) const FOUNDERS_MAX: usize = 7;

@@ -4,7 +4,7 @@
 //! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
 //! (docs/design/identity.md, "Configured peers").
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{Controller, TurnReport};
 use crate::{
@@ -58,7 +58,10 @@ impl Controller {
         // An ordinary update causes this warning too, so it is logged only if it lasts.
         report.transient_warning = self.voters_warning(status);
         report.for_node.warnings.extend(report.transient_warning.clone());
-        report.for_node.warnings.extend(self.founder_warnings());
+        match self.listed_voters() {
+            Some(voters) => report.for_node.warnings.extend(self.outdated_founders_warning(voters)),
+            None => report.for_node.warnings.extend(self.founder_warnings()),
+        }
         report.for_node.warnings.extend(self.sole_voter_warning(status));
         report.for_node.warnings.extend(self.copy_warnings(now));
         // This warns of founder addresses at which several processes have answered within
@@ -127,23 +130,37 @@ impl Controller {
 
     /// Returns the founder address or seed that belongs to `peer`.
     fn configured_address(&self, peer: &Introduction) -> Option<&String> {
-        self.settings.addresses().find(|address| {
+        self.founders().iter().chain(&self.settings.seeds).find(|address| {
             *address == peer.location.name()
                 || self.peers.responders(address).any(|other| other.nonce == peer.nonce)
         })
     }
 
-    /// Describes the difference between the configured founders and the actual voters.
-    fn voters_warning(&self, status: &Status) -> Option<String> {
+    /// Describes the difference between the configured founders and the cluster's list of `voters`.
+    fn outdated_founders_warning(&self, voters: &BTreeSet<String>) -> Option<String> {
         let founders = &self.settings.founders;
+        (!founders.is_empty() && founders != voters).then(|| {
+            format!(
+                "this instance's `founders` ({}) differ from the cluster's list of voters ({}), \
+                 which stays in force: correct `founders` for the next start, or change the list \
+                 with `quorate members set-voters`",
+                list(founders),
+                list(voters)
+            )
+        })
+    }
+
+    /// Describes the difference between the listed and the actual voters.
+    fn voters_warning(&self, status: &Status) -> Option<String> {
+        let founders = self.founders();
         let voters = status.members.iter().filter(|(_, member)| member.voter);
         let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect_set();
         if founders.is_empty() || voters == *founders {
             return None;
         }
         Some(format!(
-            "the voters ({}) differ from the configured founders ({}): if this persists, start \
-             an instance at each founder address, and list each instance once",
+            "the voters ({}) differ from the listed ones ({}): if this persists, start an \
+             instance at each listed address, or change the list with `quorate members set-voters`",
             list(&voters),
             list(founders)
         ))
@@ -158,7 +175,7 @@ impl Controller {
         }
         Some(format!(
             "all instances depend on the only voter, {}, and stop serving without it: list three \
-             instances in `founders`",
+             instances with `quorate members set-voters`",
             self.directory.name(&[*voters[0].0])
         ))
     }

@@ -22,7 +22,6 @@ use crate::{
         rescue,
     },
     mutant::Mutant,
-    node::Waiting,
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
@@ -107,7 +106,14 @@ impl Controller {
             return;
         }
 
-        let result = outcome.result.and_then(decode);
+        let result = match outcome.result.and_then(decode) {
+            // Many routers do not let a machine reach its own public address, so the option stands
+            // in for the answer. Any other process there would have answered.
+            Err(error) if !error.is_running && self.advertises_founder_address(address) => {
+                Ok((self.introduction(), None))
+            }
+            result => result,
+        };
         if let Ok((response, _)) = &result {
             discovery::report(
                 &mut self.bootstrap_check,
@@ -128,6 +134,10 @@ impl Controller {
         };
         self.peers.record_probe(address, &sockets, outcome.socket, responder, now);
         self.report.is_idle = false;
+    }
+
+    fn advertises_founder_address(&self, address: &str) -> bool {
+        self.settings.advertise.as_deref() == Some(address) && self.founders().contains(address)
     }
 
     /// Learns from the response of another process at `address`. `local_ip` is this instance's end
@@ -156,7 +166,12 @@ impl Controller {
 
     /// Re-evaluates this instance's own addresses, and enters them in the directory.
     pub(super) fn update_own_location(&mut self, now: Duration) {
-        self.own_address.update(&self.settings, &self.peers, self.id(), now);
+        let founders = self.founders().clone();
+        // A node that has just started has yet to apply its log, which may change the list.
+        if self.status().is_some_and(|status| status.leader.is_some() && status.lag.is_none()) {
+            self.own_address.forget_unless_among(&founders);
+        }
+        self.own_address.update(&self.settings, &founders, &self.peers, self.id(), now);
         if let Some(id) = self.id() {
             self.directory.set(id, self.location());
         }
@@ -170,35 +185,8 @@ impl Controller {
             .filter_map(|peer| peer.id)
     }
 
-    /// Returns the cause and the remedy if so many of the voters for which the node is `waiting`
-    /// have restarted empty that only an operator can restore a quorum.
-    pub(super) fn describe_lost_majority(
-        &self,
-        waiting: &Waiting,
-        now: Duration,
-    ) -> Option<String> {
-        let Waiting::Voters(silent) = waiting else { return None };
-        let status = self.status().filter(|status| status.recover_after.is_none())?;
-        let has_restarted_empty = |voter: &NodeId| {
-            let name = self.directory.get(*voter).map(|location| location.name());
-            let mut empty = self.peers.recent(InstanceStage::Joining, now);
-            empty.any(|peer| peer.id != Some(*voter) && Some(peer.location.name()) == name)
-        };
-        let lost: Vec<NodeId> = silent.iter().copied().filter(has_restarted_empty).collect();
-        let voters = status.members.values().filter(|member| member.voter).count();
-        if lost.len() * 2 < voters {
-            return None;
-        }
-        Some(format!(
-            "no leader can be elected without {}: too many voters have lost their data and \
-             restarted empty. Give them their data directories back. If those are gone, rescue \
-             the cluster on this instance with `quorate rescue`",
-            self.directory.name(&lost)
-        ))
-    }
-
     /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.
-    fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
+    pub(super) fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
         match (&self.anchor, &peer.anchored) {
             (None, None) => peer.may_share(self.lineage()),
             // With an anchor, addresses are reused at random, so a peer must name the lineage.
@@ -242,7 +230,7 @@ impl Controller {
             stage: self.stage(),
             id,
             location: self.location(),
-            founders: self.settings.founders.clone(),
+            founders: self.listed_voters().unwrap_or(&self.settings.founders).clone(),
             // `seen`, `confirmed`, `original` and `vacancy` depend on the recipient.
             seen: String::new(),
             lineage: self.lineage(),
@@ -298,7 +286,7 @@ impl Controller {
         Location {
             boot: self.node.as_ref().map_or(0, |node| node.boot),
             leaves: self.is_leaving,
-            ..self.own_address.location(&self.settings, &self.peers)
+            ..self.own_address.location(&self.settings, self.founders(), &self.peers)
         }
     }
 
@@ -306,15 +294,6 @@ impl Controller {
     fn is_serving(&self) -> bool {
         let Some(status) = self.status() else { return false };
         self.lifecycle.is_member() && status.leader.is_some() && status.waiting.is_none()
-    }
-
-    /// Returns the configured founders or, without any, those of the other members.
-    pub(super) fn founders(&self) -> &BTreeSet<String> {
-        if self.settings.founders.is_empty() {
-            &self.learned_founders
-        } else {
-            &self.settings.founders
-        }
     }
 
     /// Takes a request to found the cluster. Returns `false` unless this instance waits for one.

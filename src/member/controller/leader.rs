@@ -21,6 +21,7 @@ use crate::{
         reconcile::{ClusterChange, ObservedMember, ObservedMembership},
     },
     node::{Role, Status, Waiting},
+    op::VoterChange,
 };
 
 /// The state that the controller keeps in order to change the membership while its node leads.
@@ -39,6 +40,8 @@ pub(super) struct LeaderState {
     pending: Option<(ClusterChange, Duration)>,
     /// Changes that are skipped until the given time, so that they cannot block other changes.
     delayed: SmallMap<ClusterChange, Duration>,
+    /// The version of the list of voters that has a request, and the time at which that was seen.
+    pub(super) request_seen: Option<(u64, Duration)>,
 }
 
 impl LeaderState {
@@ -150,7 +153,7 @@ impl Controller {
             self.node.as_ref().is_some_and(|node| matches!(node.start, NodeStart::Join(_)));
         is_new
             && self.own_address.founder().is_none()
-            && self.settings.founders.iter().any(|address| self.peers.result(address).is_none())
+            && self.founders().iter().any(|address| self.peers.result(address).is_none())
     }
 
     /// Returns a learner's estimate of the leader's view. In it, every member that the learner
@@ -192,7 +195,8 @@ impl Controller {
             applicants: Vec::new(),
             founder_count: founders.len(),
             // This is the leader's condition, which `membership` explains.
-            may_demote: voters_agree,
+            may_demote: voters_agree || self.listed_voters().is_some(),
+            is_moving: false,
             awaits_restored_voters: false,
             lacks_stand_in: false,
         }
@@ -227,6 +231,7 @@ impl Controller {
             // This is the first status of a new leadership.
             leader.barrier = Some(status.last_index);
             leader.last_seen.clear();
+            leader.request_seen = None;
         }
         leader.barrier.take_if(|index| status.applied >= *index);
 
@@ -337,7 +342,7 @@ impl Controller {
     }
 
     /// Returns the leader's view of a cluster with founders.
-    fn membership<'a>(
+    pub(super) fn membership<'a>(
         &'a self,
         status: &Status,
         leader: &LeaderState,
@@ -362,9 +367,9 @@ impl Controller {
             });
         }
 
-        // A demotion needs voters that agree on the founders. During a change of the founders,
-        // leaders with different lists would undo each other's demotions. A voter that lists none
-        // has only seeds.
+        // Until the cluster has a list of voters, a demotion needs voters that agree on the
+        // founders. Leaders with different lists would undo each other's demotions. A voter that
+        // lists none has only seeds.
         let voters_agree = members
             .iter()
             .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
@@ -380,7 +385,8 @@ impl Controller {
                 .filter(|id| !status.members.contains_key(id))
                 .collect(),
             founder_count: self.founders().len(),
-            may_demote: voters_agree,
+            may_demote: voters_agree || self.listed_voters().is_some(),
+            is_moving: status.voter_list.change == VoterChange::Moving,
             // A cluster that was restored from a backup serves only once it has enough voters.
             awaits_restored_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
             lacks_stand_in: self
@@ -392,15 +398,22 @@ impl Controller {
 
     /// Returns the time for which consecutive probes of `address` have reached member `id`.
     fn verified_for(&self, address: &str, id: NodeId) -> Duration {
-        let is_reached = if Some(id) == self.id() {
-            self.peers.is_itself(address)
-        } else {
-            self.peers.leads_to(address, id)
-        };
         match self.peers.result(address) {
-            Some(result) if is_reached => result.received_at.saturating_sub(result.unchanged_since),
+            Some(result) if self.leads_to(address, id) => {
+                result.received_at.saturating_sub(result.unchanged_since)
+            }
             _ => Duration::ZERO,
         }
+    }
+
+    /// Returns whether the latest probes of `address` have reached only the member `id` of this
+    /// cluster, which may be this one. Another cluster with the same founders has the same ids.
+    pub(super) fn leads_to(&self, address: &str, id: NodeId) -> bool {
+        if Some(id) == self.id() {
+            return self.peers.is_itself(address);
+        }
+        let responder = self.peers.responder(address);
+        responder.is_some_and(|peer| peer.id == Some(id) && peer.may_share(self.lineage()))
     }
 
     /// Returns the latest introduction of member `id` of this cluster.

@@ -206,7 +206,12 @@ impl Controller {
         }
 
         let mut addresses = self.founders().iter().collect_set();
+        // The configured founders may be outdated, and serve only to find the cluster.
+        if self.status().is_none_or(|status| status.leader.is_none()) {
+            addresses.extend(&self.settings.founders);
+        }
         addresses.extend(&self.settings.seeds);
+        addresses.extend(self.requested_voters().into_iter().flatten());
         for (id, location) in self.directory.iter() {
             if Some(id) != self.id() && !self.parked.contains_key(&id) {
                 addresses.extend(self.addresses_to_try(id, location));
@@ -234,8 +239,9 @@ impl Controller {
     /// Returns the probe interval of `address`. If the address leads to several processes, the
     /// shortest of their intervals applies.
     fn probe_interval(&self, address: &String) -> Duration {
-        // A recovery or a handover is near, which must be decided on recent answers.
-        if self.report.needs_fresh_probes {
+        // A recovery, a handover or a new list of voters must be decided on recent answers.
+        let is_requested = self.requested_voters().is_some_and(|list| list.contains(address));
+        if self.report.needs_fresh_probes || is_requested {
             return SEARCH_INTERVAL;
         }
         let is_founder = self.may_be_founder_address(address);

@@ -21,6 +21,8 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod track_records;
+mod voter_list;
+mod waits;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,6 +54,7 @@ use crate::{
         OwnerReport, PermitNeeds, PermitRequest, Status, Waiting,
         bootstrap_check::{BootstrapApproval, BootstrapCheck},
     },
+    op::VoterList,
 };
 
 /// A step that the owner of the controller must carry out.
@@ -75,6 +78,8 @@ pub(super) enum Action {
     ReplaceStore,
     /// Request a change, and report the result with [`Controller::change_finished`].
     Change(ClusterChange),
+    /// Replace the cluster's list of voters. Repeated until the status shows another one.
+    ReplaceVoterList(VoterList),
     /// Perform a linearizable read, and report the result with [`Controller::read_finished`].
     ConfirmQuorum,
     /// Ask the node for its longest TTL, which a rescue must wait out, and report it with
@@ -161,7 +166,7 @@ pub(crate) struct Controller {
     /// The time at which the next probe is due.
     next_probe_at: Duration,
     is_leaving: bool,
-    /// The founders that another member has last listed. An instance with only seeds uses these.
+    /// The founders that another member has last listed.
     learned_founders: BTreeSet<String>,
     /// The conclusions of the latest turn.
     report: TurnReport,
@@ -189,6 +194,8 @@ struct LocalNode {
     /// While this is set, the leader may give the vacant vote to any healthy learner, instead of
     /// keeping it for a founder.
     voters_with_stand_in: Option<usize>,
+    /// While the cluster has no list of voters, the last one on which most voters have agreed.
+    agreed_founders: BTreeSet<String>,
     leader: LeaderState,
     /// The requests of instances with damaged stores for proof of a quorum.
     challenges: Challenges,
@@ -273,37 +280,6 @@ impl Controller {
         }
     }
 
-    /// Describes a wait of the node for the user of a `Member`, who knows addresses but no ids.
-    pub(super) fn describe(&self, waiting: &Waiting) -> String {
-        match waiting {
-            Waiting::Admission if self.anchor.is_some() => format!(
-                "waiting for the leader to add this instance: if this persists, check that the \
-                 other instances can connect to {}, or set `advertise`",
-                self.location().address
-            ),
-            Waiting::Admission => {
-                "waiting for the leader to add this instance: if this persists, check that a \
-                 majority of the voters is running with its data"
-                    .to_owned()
-            }
-            // Automatic recovery makes any action of an operator unnecessary.
-            Waiting::Voters(ids)
-                if self.status().is_some_and(|own| own.recover_after.is_some()) =>
-            {
-                let mut text = format!(
-                    "no leader can be elected without {}: unless they return, the cluster \
-                     recovers by itself",
-                    self.directory.name(ids)
-                );
-                if let Some(prospect) = self.anchor.as_ref().and_then(Protocol::describe_recovery) {
-                    text.push_str(&format!("; {prospect}"));
-                }
-                text
-            }
-            _ => waiting.describe(|ids| self.directory.name(ids)),
-        }
-    }
-
     /// Returns the address by which an operator knows a member.
     pub(super) fn name(&self, id: NodeId) -> String {
         self.directory.name(&[id])
@@ -331,6 +307,7 @@ impl Controller {
             && known.confirmed_offer == current.confirmed_offer
             && known.peers == current.peers
             && known.members == current.members
+            && known.voter_list.version == current.voter_list.version
             && known.synced == current.synced
             && known.full_disks == current.full_disks
     }
@@ -406,8 +383,10 @@ impl Controller {
         if start == NodeStart::Resume {
             // The instance keeps claiming the founder address that it had before its restart.
             // Probes cannot confirm that claim while DNS caches still have its old IP address.
-            let name = self.directory.get(id).map(Location::name);
-            let founder = name.filter(|address| self.settings.founders.contains(*address));
+            let founder = self.directory.get(id).and_then(|location| {
+                let listed = self.settings.founders.get(&location.address);
+                location.founder.as_ref().or(listed)
+            });
             self.own_address.remember(founder.cloned(), now);
         }
 
@@ -421,6 +400,7 @@ impl Controller {
             leaderless_since: None,
             has_had_lasting_role: false,
             voters_with_stand_in: None,
+            agreed_founders: BTreeSet::new(),
             leader: LeaderState::default(),
             challenges: Challenges::default(),
             refused_rescue: None,
@@ -575,6 +555,7 @@ impl Controller {
             None => false,
         };
         self.review_suspects(now);
+        self.update_agreed_founders();
         self.update_own_location(now);
         self.advance_lifecycle(now);
 
@@ -588,11 +569,9 @@ impl Controller {
             // The anchor's protocol would blame the lack of a leader, and recommend a rescue.
             self.report.waiting = Some(refusal.to_owned());
         }
-        if self.anchor.is_some() {
-            // The node gives this reason to remote clients, because the reason that the node finds
-            // by itself takes no account of the anchor.
-            self.report.for_node.explanation.clone_from(&self.report.waiting);
-        }
+        // The node gives this reason to remote clients, because the reason that the node finds by
+        // itself takes no account of probes or of the anchor.
+        self.report.for_node.explanation.clone_from(&self.report.waiting);
         if let Some(node) = &mut self.node {
             if node.challenges.start_read(now) {
                 actions.push(Action::ConfirmQuorum);
@@ -602,6 +581,8 @@ impl Controller {
         if has_new_status && matches!(self.lifecycle, Lifecycle::Active) {
             if let Some(change) = self.reconcile(now) {
                 actions.push(Action::Change(change));
+            } else if let Some(list) = self.next_voter_list(now) {
+                actions.push(Action::ReplaceVoterList(list));
             }
         }
 
@@ -620,6 +601,7 @@ impl Controller {
             && self.applicants(now).next().is_none()
             && node.challenges.is_empty()
             && node.leader.is_idle()
+            && !self.has_work_on_voter_list()
     }
 
     /// Applies `event` to the lifecycle, and makes all probes due so that peers learn of it.

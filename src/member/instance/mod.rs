@@ -27,6 +27,7 @@ use super::{
     anchor::{AnchorCall, AnchorRequest},
     controller::{Action, Controller, Links, STARTING, TransportAction, TurnReport},
     data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
+    discovery,
     reconcile::{ClusterChange, STAND_IN_SILENCE_MAX},
     rescue_file::RescueFile,
     succession::Succession,
@@ -98,6 +99,8 @@ struct Calls {
     status: Option<Completion<Status>>,
     /// For [`Action::Change`].
     change: Option<Completion<()>>,
+    /// For [`Action::ReplaceVoterList`].
+    voter_list: Option<Completion<()>>,
     /// For [`Action::ConfirmQuorum`].
     read: Option<Completion<Option<Stat>>>,
     /// For [`Action::MeasureLeases`].
@@ -312,6 +315,13 @@ impl Instance {
             Action::SaveIntent(lineage) => self.save_intent(lineage)?,
             Action::Found(record) => output.host = Some(self.found(&record, now)?),
             Action::Change(change) => self.request_change(change),
+            Action::ReplaceVoterList(list) => {
+                if self.calls.voter_list.is_none() {
+                    info!(self.logger, "updating the list of voters";
+                        "voters" => discovery::list(&list.addresses), "change" => ?list.change);
+                    self.calls.voter_list = Some(self.client.replace_voter_list(list));
+                }
+            }
             Action::StopNode(id) => {
                 // The controller repeats this action in every turn, but one request is enough.
                 if self.calls.stop.is_none() && self.state_at_stop.is_none() {
@@ -382,6 +392,11 @@ impl Instance {
             }
             controller.change_finished(result.is_ok(), now);
             // A status that was requested earlier may not include the change.
+            self.calls.status = None;
+            status = None;
+        }
+        // The next status shows whether the list was replaced, or the step must be repeated.
+        if finished(&mut self.calls.voter_list).is_some() {
             self.calls.status = None;
             status = None;
         }

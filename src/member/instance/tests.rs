@@ -70,6 +70,7 @@ impl Process {
             found_at_once: true,
             never_found: false,
             is_in_process: false,
+            are_founders_temporary: false,
             advertise: None,
             listen: (ip, 1).into(),
             session_ttl: Duration::from_secs(10),

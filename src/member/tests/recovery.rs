@@ -73,7 +73,7 @@ fn an_empty_founder_of_a_cluster_without_a_quorum_says_what_it_needs() {
     world.is_new = false;
     let empty = world.start("empty", &at[0]);
     until("it gives the remedy", || {
-        empty.waiting().filter(|why| why.contains("a majority of the voters is running"))
+        empty.waiting().filter(|why| why.contains("rescue the cluster on"))
     });
 }
 

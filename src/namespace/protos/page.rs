@@ -8,8 +8,9 @@ use prost::{
 
 use super::{stat_from_proto, stat_to_proto, text};
 use crate::{
+    command::access::{acl_from_bytes, acl_to_bytes},
     namespace::list::page_bytes,
-    op::{Child, Page, Stat},
+    op::{Acl, Child, Page, Stat},
     proto,
 };
 
@@ -35,8 +36,8 @@ impl ScanPage {
 
     pub(crate) fn encode(page: &Page) -> Self {
         let mut children = Vec::with_capacity(page_bytes(page));
-        for Child { name, stat, data } in &page.children {
-            put_child(name, stat.as_ref(), data.as_deref(), &mut children);
+        for Child { name, stat, data, acl } in &page.children {
+            put_child(name, stat.as_ref(), data.as_deref(), acl.as_ref(), &mut children);
         }
         let head = Page { children: Vec::new(), resume: page.resume.clone(), ..*page };
         Self::new(head, children.into())
@@ -69,7 +70,8 @@ impl ScanPage {
         };
         let name = String::from_utf8(proto.name.into()).ok()?;
         self.children.advance(self.children.len() - rest.len());
-        Some(Child { name, stat, data: proto.data })
+        let acl = proto.acl.map(acl_from_bytes).transpose().ok()?;
+        Some(Child { name, stat, data: proto.data, acl })
     }
 
     /// Returns the encoded size of the remaining children.
@@ -92,15 +94,18 @@ pub(in crate::namespace) fn put_child(
     name: &str,
     stat: Option<&Stat>,
     data: Option<&[u8]>,
+    acl: Option<&Acl>,
     out: &mut Vec<u8>,
 ) {
     let stat = stat.map(stat_to_proto);
-    // The lengths of the fields 1 to 3: name, stat and data. An empty name is omitted like any
+    let acl = acl.map(acl_to_bytes);
+    // The lengths of the fields 1 to 4: name, stat, data and ACL. An empty name is omitted like any
     // default value, whereas empty data is present.
     let lengths = [
         Some(name.len()).filter(|&length| length > 0),
         stat.as_ref().map(proto::StatRecord::encoded_len),
         data.map(<[u8]>::len),
+        acl.as_ref().map(Bytes::len),
     ];
     // A field has a key of one byte, its length and its content.
     let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
@@ -120,6 +125,10 @@ pub(in crate::namespace) fn put_child(
     }
     put_head(3, out);
     out.extend_from_slice(data.unwrap_or_default());
+    if let Some(acl) = &acl {
+        put_head(4, out);
+        out.extend_from_slice(acl);
+    }
 }
 
 #[cfg(test)]
@@ -133,9 +142,9 @@ mod tests {
         for (name, stat) in ["", "a"].into_iter().flat_map(|name| stats.map(|stat| (name, stat))) {
             for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {
                 let mut bytes = Vec::new();
-                put_child(name, stat.as_ref(), data.as_deref(), &mut bytes);
+                put_child(name, stat.as_ref(), data.as_deref(), None, &mut bytes);
                 let stat = stat.as_ref().map(stat_to_proto);
-                let proto = proto::ChildRecord { name: text(name), stat, data };
+                let proto = proto::ChildRecord { name: text(name), stat, data, acl: None };
                 assert_eq!(bytes, proto.encode_length_delimited_to_vec());
             }
         }
@@ -144,8 +153,8 @@ mod tests {
     #[test]
     fn a_truncated_child_fails_the_page_and_stays_in_it() {
         let mut bytes = Vec::new();
-        put_child("a", None, Some(b"data"), &mut bytes);
-        put_child("b", None, Some(b"data"), &mut bytes);
+        put_child("a", None, Some(b"data"), None, &mut bytes);
+        put_child("b", None, Some(b"data"), None, &mut bytes);
         bytes.pop();
         let head = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: None };
         let mut page = ScanPage::new(head, bytes.into());

@@ -394,7 +394,7 @@ mod tests {
 
     /// Returns the outcomes without a short form, both alone and in a transaction's results.
     fn longer(stat: Stat) -> Vec<Result<Outcome, OpError>> {
-        let child = |name: &str, stat, data| Child { name: name.into(), stat, data };
+        let child = |name: &str, stat, data| Child { name: name.into(), stat, data, acl: None };
         let children = vec![
             child("a", None, None),
             child("b", Some(stat), None),

@@ -133,8 +133,15 @@ impl SnapshotBody {
             !head.allows_short_sessions || rules.has_short_sessions,
             "short sessions need the rules of release 0.5 or later",
         )?;
+        check(
+            head.voter_list.is_none() || rules.has_voter_list,
+            "a list of voters needs the rules of release 0.10 or later",
+        )?;
+        let voter_list = head.voter_list.clone().map(crate::op::VoterList::from_proto);
+        let voter_list = voter_list.map(|list| list.ok_or("the list of voters is not valid"));
         let body = Self {
             state: Frozen {
+                voter_list: voter_list.transpose()?.map(Into::into),
                 parameters,
                 widest,
                 release,
@@ -170,7 +177,7 @@ impl SnapshotBody {
     /// Adds an item after the head to the state, and returns its canonical form.
     pub(super) fn take(&mut self, kind: Kind) -> Result<Kind, &'static str> {
         let part = match &kind {
-            Kind::Head(_) => return Err("there is a second head"),
+            Kind::Head(_) | Kind::Label(_) => return Err("there is a second head"),
             Kind::Session(_) | Kind::Lease(_) | Kind::Reply(_) => Part::Sessions,
             Kind::Znode(_) => Part::Znodes,
             Kind::Change(_) => Part::Changes,
@@ -187,7 +194,7 @@ impl SnapshotBody {
         }
         self.part = part;
         match kind {
-            Kind::Head(_) => Err("there is a second head"),
+            Kind::Head(_) | Kind::Label(_) => Err("there is a second head"),
             Kind::Session(item) => self.take_session(&item).map(Kind::Session),
             Kind::Lease(item) => self.take_lease(&item).map(Kind::Lease),
             Kind::Reply(item) => self.take_reply(item).map(Kind::Reply),

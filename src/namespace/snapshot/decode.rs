@@ -18,6 +18,7 @@ use crate::{
             HEAD_BYTES_MAX, SNAPSHOT_VERSION, SnapshotError,
             body::{Part, SnapshotBody},
             item_bytes_max,
+            label::BackupLabel,
         },
         tree::Tree,
     },
@@ -40,6 +41,10 @@ pub(crate) struct Decoder {
     failed: Option<SnapshotError>,
     /// A tree whose unchanged znodes the new tree shares. It moves to the `SnapshotBody`.
     earlier: Option<Tree>,
+    /// The label of a backup, if it has one.
+    pub(crate) label: Option<BackupLabel>,
+    /// The cluster that the head names.
+    pub(crate) named_cluster: Option<ClusterId>,
 }
 
 impl Decoder {
@@ -62,6 +67,8 @@ impl Decoder {
             body: None,
             failed: None,
             earlier: None,
+            label: None,
+            named_cluster: None,
         }
     }
 
@@ -111,6 +118,13 @@ impl Decoder {
                 .ok()
                 .and_then(|decoded| decoded.kind)
                 .ok_or(SnapshotError::Item { item, what: "this release cannot decode it" })?;
+            let may_be_label = item == 0 && self.cluster.is_none() && self.label.is_none();
+            if let (Kind::Label(label), true) = (&kind, may_be_label) {
+                let label = BackupLabel::from_proto(label.clone());
+                let what = "the label of the backup is damaged";
+                self.label = Some(label.ok_or(SnapshotError::Item { item, what })?);
+                continue;
+            }
             let canonical = self.take(kind)?;
             self.scratch.clear();
             put_delimited(&mut self.scratch, &canonical);
@@ -185,6 +199,7 @@ impl Decoder {
                     .try_into()
                     .map(ClusterId::from_bytes)
                     .map_err(|_| at_item("the cluster's id must be 16 bytes long"))?;
+                self.named_cluster = Some(cluster);
                 if let Some(expected) = self.cluster.filter(|&expected| expected != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }

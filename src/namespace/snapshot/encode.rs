@@ -210,6 +210,7 @@ pub(super) fn encode_head(
             .recovery
             .map_or(0, |cluster_wait| cluster_wait.wait.encode()),
         recovery_zxid: state.ancestry.recovery.map_or(0, |cluster_wait| cluster_wait.zxid.as_u64()),
+        voter_list: state.voter_list.as_ref().map(|list| list.to_proto()),
         allows_short_sessions: state.allows_short_sessions,
     };
     let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };

@@ -9,6 +9,7 @@ mod body;
 mod change;
 mod decode;
 mod encode;
+pub(crate) mod label;
 
 use thiserror::Error;
 

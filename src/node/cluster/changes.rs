@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
+    collections::SmallMap,
     consensus::{ChangeError, MembershipChange},
     id::NodeId,
     node::{Ended, Node, Output, StepError, Ticket},
@@ -29,6 +30,23 @@ pub(in crate::node) struct PendingChange {
     pub(in crate::node) due_tick: u64,
 }
 
+/// What a leader remembers of the changes that it was asked for.
+#[derive(Debug, Default)]
+pub(in crate::node) struct AskedChanges {
+    /// The context and the reason of the last refusal that each member has got.
+    refusals: SmallMap<NodeId, ([u8; 16], Option<ChangeRefusal>)>,
+    /// The checks in progress, by the nonce of the process that waits for each.
+    voter_checks: SmallMap<u64, VoterCheck>,
+}
+
+/// A wait for a voter to acknowledge an entry after `last_index`.
+#[derive(Clone, Copy, Debug)]
+struct VoterCheck {
+    voter: NodeId,
+    last_index: u64,
+    since_tick: u64,
+}
+
 /// An attempt to send a change to a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::node) struct Sent {
@@ -43,6 +61,11 @@ impl Sent {
     /// boot, and the random `nonce` of this boot.
     fn new(term: u64, number: u64, nonce: u64) -> Self {
         Self { term, context: (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes() }
+    }
+
+    /// Returns the nonce of the process that has made the attempt with this `context`.
+    fn nonce_of(context: [u8; 16]) -> u64 {
+        u64::from_le_bytes(*context.first_chunk().expect("there are 16 bytes"))
     }
 
     /// Returns the frame number, which the leader uses for deduplication.
@@ -118,7 +141,7 @@ impl Node {
             self.send(leader, Body::ChangeAsk(ChangeAsk { change, term, number, force }));
             return;
         }
-        if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
+        if let Err(why) = self.propose_change(change, force, context) {
             self.change_refused(context, why);
         }
     }
@@ -131,18 +154,24 @@ impl Node {
         ask: ChangeAsk,
     ) -> Result<(), StepError> {
         let ChangeAsk { change, term, number, force } = ask;
-        if !self.accept_forwarded_frame(from, term, number) {
-            return Ok(());
-        }
         let decoded = MembershipChange::decode(change)
             .and_then(|(change, context)| Some((change, <[u8; 16]>::try_from(&context[..]).ok()?)));
+        let is_new = self.accept_forwarded_frame(from, term, number);
         let Some((change, context)) = decoded else {
             let why = "malformed membership change request".into();
-            return Err(StepError::Message { from, why });
+            return if is_new { Err(StepError::Message { from, why }) } else { Ok(()) };
         };
-        if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
-            let why = why.map(encode_refusal);
-            self.send(from, Body::ChangeRefused { context, why });
+        if is_new {
+            if let Err(why) = self.propose_change(change, force, context) {
+                if let Some(leadership) = &mut self.leadership {
+                    leadership.changes.refusals.insert(from, (context, why.map(encode_refusal)));
+                }
+            }
+        }
+        // A repeated request gets its refusal again, because that may have been lost.
+        let last = self.leadership.as_ref().and_then(|own| own.changes.refusals.get(&from));
+        if let Some((_, why)) = last.filter(|(refused, _)| *refused == context) {
+            self.send(from, Body::ChangeRefused { context, why: why.clone() });
         }
         Ok(())
     }
@@ -253,19 +282,59 @@ impl Node {
         &mut self,
         change: MembershipChange,
         force: bool,
-        context: Bytes,
+        context: [u8; 16],
     ) -> Result<(), Option<RequestError>> {
         // A new leader may not have applied the latest change yet, so the checks below could be
         // wrong.
         if !self.consensus.committed_in_term() {
             return Err(None);
         }
+        if let MembershipChange::Promote(id) = change {
+            self.check_if_voter_responds(id, Sent::nonce_of(context))?;
+        }
         self.check_affected_member(change)?;
         self.consensus.check_change(change).map_err(to_request_error)?;
         if !force {
             self.check_quorum_after(change)?;
         }
+        let context = Bytes::copy_from_slice(&context);
         self.consensus.propose_change(change, context).map_err(to_request_error)
+    }
+
+    /// If `member` is a voter, checks that it has acknowledged an entry that is newer than the
+    /// request of the process `requester`. A voter that has just lost its store looks responsive
+    /// for a while, but cannot do that. `Err(None)` means that the caller should retry later.
+    fn check_if_voter_responds(
+        &mut self,
+        member: NodeId,
+        requester: u64,
+    ) -> Result<(), Option<RequestError>> {
+        let is_voter = self.membership.members.get(&member).is_some_and(|entry| entry.voter);
+        if !is_voter || member == self.config.id {
+            return Ok(());
+        }
+        let tick = self.clock.tick;
+        let last_index = self.consensus.last_index();
+        let matched = self.consensus.progress(member).map_or(0, |progress| progress.matched);
+        let ticks_max = u64::from(self.consensus.lag_ticks_max());
+        let Some(leadership) = &mut self.leadership else { return Err(None) };
+
+        let earlier = leadership.changes.voter_checks.remove(&requester);
+        leadership.changes.voter_checks.retain(|_, check| tick - check.since_tick <= ticks_max);
+        let check = earlier.filter(|check| check.voter == member).unwrap_or_else(|| {
+            leadership.propose_empty_entry();
+            VoterCheck { voter: member, last_index, since_tick: tick }
+        });
+        if tick - check.since_tick > ticks_max {
+            let behind = last_index.saturating_sub(matched);
+            let why = MembershipError::NotCaughtUp { node: member, behind };
+            return Err(Some(RequestError::Membership(why)));
+        }
+        if matched > check.last_index {
+            return Ok(());
+        }
+        leadership.changes.voter_checks.insert(requester, check);
+        Err(None)
     }
 
     /// Checks the conditions on the affected member that Raft does not check. `Err(None)` means

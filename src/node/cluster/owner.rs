@@ -11,6 +11,7 @@ use crate::node::{Conflict, Recorded};
 use crate::{
     id::NodeId,
     node::{Node, replication::suspension::Suspension},
+    release::Release,
     request::SubmitError,
 };
 
@@ -49,8 +50,8 @@ pub(in crate::node) struct OwnerInput {
 pub(crate) struct OwnerReport {
     /// Problems that need an operator, but do not stop the member.
     pub(crate) warnings: Vec<String>,
-    /// With an anchor, the reason why the member cannot serve. Remote clients get it in place of
-    /// the node's own reason, which knows nothing of the anchor.
+    /// The reason why the member cannot serve. Remote clients get it in place of the node's own
+    /// reason, which knows nothing of probes or of the anchor.
     pub(crate) explanation: Option<String>,
     /// A configured peer whose history is unrelated to this cluster's. While there is one and the
     /// node is the only voter, the node refuses clients.
@@ -105,6 +106,23 @@ impl Node {
     #[cfg(feature = "tcp")]
     pub(crate) fn announce_role_change(&mut self, member: NodeId) {
         self.owner.announced_role_change = Some(member);
+    }
+
+    /// Fails unless the cluster follows a list of voters.
+    pub(in crate::node) fn check_voter_list(&self) -> Result<(), SubmitError> {
+        let why = if !self.config.owner_chooses_voters {
+            "only a cluster of `Member`s lists its voters by address: change these with `quorate \
+             members add`, `promote` and `remove`, or with `Client::add_voter` and `remove`"
+        } else if self.namespace.ancestry().is_anchored {
+            "a cluster with an anchor chooses its own voters: start or stop instances instead"
+        } else if self.namespace.may_list_voters() {
+            return Ok(());
+        } else {
+            let held_back_by = self.upgrade().map(|upgrade| upgrade.held_back_by);
+            let held_back_by = held_back_by.unwrap_or_default();
+            return Err(SubmitError::NeedsRelease { needed: Release::V0_10, held_back_by });
+        };
+        Err(SubmitError::Refused { why: why.to_owned() })
     }
 
     /// Fails if the owner of the node chooses the voters, and has not announced this change. The

@@ -18,6 +18,7 @@ use crate::{
     mutant::Mutant,
     node::{
         Node,
+        cluster::changes::AskedChanges,
         replication::{
             delays::Delays,
             gate::Gate,
@@ -78,6 +79,7 @@ pub(crate) struct Leadership {
     comparison_index: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.
     pub(in crate::node) successor: Option<NodeId>,
+    pub(in crate::node) changes: AskedChanges,
 }
 
 impl Leadership {
@@ -183,6 +185,11 @@ impl Leadership {
             // Queue it first, so that it is part of the next entry.
             self.push_urgent(Command::PinStore { node, store }.encode());
         }
+    }
+
+    /// Makes sure that another entry follows, also in an idle cluster.
+    pub(in crate::node) fn propose_empty_entry(&mut self) {
+        self.push_urgent(Command::KeepAlives(Vec::new()).encode());
     }
 
     /// Proposes, once, to upgrade the cluster to the rules of `release`.

@@ -103,6 +103,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         | SubmitError::NotRebuildable { .. }
         | SubmitError::Unreachable { .. }
         | SubmitError::MemberTooOld { .. }
+        | SubmitError::NotAuthenticated { .. }
         | SubmitError::Ended(_)
         | SubmitError::Membership(_)
         | SubmitError::Misuse(_)

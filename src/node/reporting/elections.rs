@@ -176,6 +176,10 @@ impl Node {
                 election.successor = Some((leader, outage));
                 slog::info!(logger, #ELECTION_TAG, "following"; "leader" => leader.as_u64(),
                     "term" => term, "why" => &election.why);
+                // The leader has kept its term, so only this member had lost touch with it.
+                if election.term == term {
+                    self.elections.recent.pop_back();
+                }
             }
             (Some(leader), None) => {
                 slog::info!(logger, "following"; "leader" => leader.as_u64(), "term" => term);

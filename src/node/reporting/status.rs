@@ -19,6 +19,7 @@ use crate::{
         cluster::releases::Upgrade,
         reporting::{elections::Election, readiness::Lag, waiting::Waiting},
     },
+    op::VoterList,
     release::Release,
 };
 
@@ -60,6 +61,8 @@ pub struct Status {
     pub applicants: BTreeSet<NodeId>,
     /// The members as of `applied`.
     pub members: BTreeMap<NodeId, MemberEntry>,
+    /// The addresses at which the voters of a cluster with founders should run.
+    pub voter_list: VoterList,
     /// The connections to the other members. Empty if the transport does not report them.
     pub peers: BTreeMap<NodeId, Peer>,
     /// Whether this member belongs to a bootstrapped cluster and has its state.
@@ -154,6 +157,8 @@ pub struct Status {
     pub(crate) is_late_founder: bool,
     /// Ids that are equal modulo this number belong to one server.
     pub(crate) id_modulus: Option<NonZeroU64>,
+    /// The name from which the cluster's id was derived, if the member knows it.
+    pub(crate) cluster_name: Option<std::sync::Arc<str>>,
 }
 
 impl Status {
@@ -541,6 +546,7 @@ impl Node {
             elections: self.elections.recent.iter().cloned().collect(),
             mistakes: self.mistakes(),
             members: self.membership.members.clone(),
+            voter_list: self.namespace.voter_list(),
             peers: self.peers.clone(),
             belongs: self.belongs(),
             waiting: self.waiting(),
@@ -582,6 +588,7 @@ impl Node {
             stopping: self.namespace.stopping_member(),
             is_late_founder: self.is_late_founder(),
             id_modulus: self.config.id_modulus,
+            cluster_name: self.config.cluster_name.clone(),
         }
     }
 

@@ -173,7 +173,9 @@ impl Waiting {
             ),
             Self::CutTail => f.write_str(
                 "a damaged tail was truncated from the log, and there is no leader to catch up \
-                 with: start the members that are down, or see `accept_cut_tail`",
+                 with: start the members that are down. Otherwise accept the loss of the last \
+                 write: restart this one with `ConfigBuilder::accept_cut_tail`, or `quorate \
+                 serve` with `--accept-cut-tail yes`",
             ),
             Self::Admission => f.write_str(
                 "waiting to be added to the cluster, which needs a quorum: unless the leader does \

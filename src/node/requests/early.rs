@@ -180,6 +180,7 @@ fn depends_on_rules(request: &Request) -> bool {
         | Request::OpenSession { .. }
         | Request::Attach { .. }
         | Request::SetLimits(_)
+        | Request::SetVoterList(_)
         | Request::Demote(_) => true,
         // These need an attachment, which no session gets below the floor.
         Request::SessionTxn { .. }

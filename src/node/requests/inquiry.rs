@@ -20,6 +20,7 @@ use crate::{
         DiskUse, Divergence, Election, Image, MemberEntry, Mismatch, Node, Peer, Role, Status,
         Upgrade, Waiting, reporting::readiness::Lag,
     },
+    op::VoterList,
     proto,
     release::Release,
     request::{AdminRequest, Chunks, SubmitError},
@@ -49,7 +50,7 @@ impl Node {
 
     /// Encodes the status for a remote client. `explanation` comes from the `Member` that owns the
     /// node. While the member cannot serve, it replaces the node's own reason, whose remedy does
-    /// not consider automatic recovery or a tie-break.
+    /// not consider lost disks, automatic recovery or a tie-break.
     pub(crate) fn encode_status(&self, explanation: Option<&str>) -> Bytes {
         let mut status = self.status();
         // The owner updates its explanation only periodically, and an outdated one must not make a
@@ -122,6 +123,8 @@ fn to_proto(status: Status) -> proto::StatusRecord {
         applicants: encode_ids(&status.applicants),
         warnings: status.warnings.clone(),
         members: members.collect(),
+        cluster_name: status.cluster_name.as_deref().unwrap_or_default().to_owned(),
+        voter_list: Some(status.voter_list.to_proto()),
         belongs: status.belongs,
         waiting: status.waiting.map_or(Bytes::new(), |waiting| waiting.to_string().into()),
         strangers: encode_ids(&status.strangers),
@@ -232,6 +235,8 @@ fn from_proto(proto: proto::StatusRecord) -> Option<Status> {
             seconds => Some(Duration::from_secs(seconds)),
         },
         members,
+        cluster_name: Some(proto.cluster_name).filter(|name| !name.is_empty()).map(Into::into),
+        voter_list: VoterList::from_proto(proto.voter_list.unwrap_or_default())?,
         peers,
         belongs: proto.belongs,
         waiting,

@@ -157,6 +157,12 @@ impl Node {
             }
             Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
             Request::FinishUpgrade => self.submit_finish_upgrade(ticket)?,
+            Request::SetVoterList(list) => {
+                self.check_voter_list()?;
+                let command = Command::SetVoterList { origin: self.origin_id(ticket), list };
+                let flow = Flow::Sessionless(self.source);
+                self.submit_plain(ticket, flow, Duration::ZERO, &command)?;
+            }
         }
         Ok(())
     }

@@ -6,19 +6,22 @@ use std::{
     fmt,
     io::{self, Read},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 
 use crate::{
     collections::SmallMap,
+    config::{ConfigBuilder, Limits, Parameters},
     id::{ClusterId, Lineage, NodeId, Zxid},
-    namespace::{Decoder, Encoder, Frozen, Namespace},
+    namespace::{Decoder, Encoder, Frozen, Namespace, View, snapshot::label::BackupLabel},
     node::{
         cluster::membership::Membership,
         run_loop::ready::SnapshotWrite,
         snapshot::{incoming::IncomingSnapshot, outgoing::OutgoingSnapshot, pace::ChunkPace},
     },
+    op::Identities,
     wire::Chunk,
 };
 
@@ -112,32 +115,35 @@ impl Image {
         Ok(chunks)
     }
 
-    /// Verifies a backup as [`read_backup`](Self::read_backup) does, and describes it.
-    pub(crate) fn summarize_backup(reader: impl Read) -> io::Result<BackupSummary> {
-        let namespace = Self::decode_backup(reader, drop)?;
-        let (znodes, ephemerals) = namespace.znodes();
-        Ok(BackupSummary {
-            zxid: namespace.zxid(),
-            lineage: namespace.lineage(),
-            release: namespace.release(),
-            znodes,
-            ephemerals,
-            tree_bytes: namespace.tree_bytes(),
-        })
-    }
-
     /// Decodes a backup, and passes each valid chunk to `keep`.
-    fn decode_backup(mut reader: impl Read, mut keep: impl FnMut(Bytes)) -> io::Result<Namespace> {
+    pub(crate) fn decode_backup(
+        mut reader: impl Read,
+        mut keep: impl FnMut(Bytes),
+    ) -> io::Result<BackupSummary> {
         let mut decoder = Decoder::of_backup();
         loop {
             let mut chunk = Vec::with_capacity(IMAGE_CHUNK_BYTES);
             if reader.by_ref().take(IMAGE_CHUNK_BYTES as u64).read_to_end(&mut chunk)? == 0 {
-                return decoder.finish().map(|(namespace, ..)| namespace).map_err(invalid_backup);
+                break;
             }
             let chunk = Bytes::from(chunk);
             decoder.feed(chunk.clone()).map_err(invalid_backup)?;
             keep(chunk);
         }
+        let label = decoder.label.take();
+        let cluster = decoder.named_cluster;
+        let (namespace, ..) = decoder.finish().map_err(invalid_backup)?;
+        let (znodes, ephemerals) = namespace.znodes();
+        Ok(BackupSummary {
+            label,
+            cluster: cluster.expect("a complete backup has a head"),
+            release: namespace.release(),
+            znodes,
+            ephemerals,
+            tree_bytes: namespace.tree_bytes(),
+            parameters: *namespace.parameters(),
+            view: namespace.view().seen_by(Identities::superuser()),
+        })
     }
 
     /// Returns the index of the last log entry that the image covers.
@@ -220,12 +226,14 @@ fn invalid_backup(error: impl fmt::Display) -> io::Error {
 }
 
 /// A description of the state in a backup.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct BackupSummary {
-    /// The last transaction.
-    pub zxid: Zxid,
-    /// The lineage of the cluster from which it was taken.
-    pub lineage: Lineage,
+    /// `None` unless `quorate backup` has taken it under the rules of 0.10 or later.
+    pub label: Option<BackupLabel>,
+    /// The cluster from which it was taken.
+    pub cluster: ClusterId,
+    /// The whole tree.
+    pub view: View,
     /// The rules under which it was written.
     pub release: crate::release::Release,
     /// The number of znodes.
@@ -234,6 +242,20 @@ pub struct BackupSummary {
     pub ephemerals: u64,
     /// The size of all paths and values.
     pub tree_bytes: u64,
+    parameters: Parameters,
+}
+
+impl BackupSummary {
+    /// Gives `config` the intervals and the limits of the cluster, as its members had them.
+    pub fn configure(&self, config: ConfigBuilder) -> ConfigBuilder {
+        let Parameters { tick_us, advance_us_max, renewal_us, .. } = self.parameters;
+        let election_ticks = advance_us_max.checked_div(tick_us).unwrap_or_default();
+        config
+            .tick_interval(Duration::from_micros(tick_us))
+            .election_ticks(election_ticks.try_into().unwrap_or(u32::MAX))
+            .renewal_interval(Duration::from_micros(renewal_us))
+            .limits(self.parameters.limits(&Limits::default()))
+    }
 }
 
 /// A frozen state, and the metadata that a snapshot of it needs.

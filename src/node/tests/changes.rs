@@ -354,3 +354,51 @@ fn a_removed_leader_informs_the_last_member() {
     cluster.run(100);
     assert!(knows(&cluster, stays) && cluster.nodes[&stays].is_leader());
 }
+
+#[test]
+fn a_lost_refusal_is_repeated() {
+    let (mut cluster, leader, [follower, _]) = three();
+    cluster.run(3);
+    let ticket = cluster.submit(follower, Request::Promote(id(9)));
+    let is_lost = Rc::new(Cell::new(false));
+    let flag = Rc::clone(&is_lost);
+    cluster.lose = Box::new(move |frame| {
+        frame.from == leader
+            && matches!(frame.body, Body::ChangeRefused { .. })
+            && !flag.replace(true)
+    });
+    cluster.run(25);
+    assert!(is_lost.get());
+    assert_eq!(
+        cluster.changed(follower, ticket),
+        Some(refused(MembershipError::NotALearner(id(9))))
+    );
+}
+
+#[test]
+fn a_voter_counts_as_a_member_only_after_it_has_acknowledged_a_new_entry() {
+    let (mut cluster, leader, [follower, voter]) = three();
+    cluster.run(3);
+    for at in [leader, follower] {
+        let result = cluster.change(at, Request::Promote(voter));
+        assert_eq!(result, refused(MembershipError::AlreadyMember(voter)));
+    }
+    // The leader has heard from it in this very tick.
+    cluster.kill(voter);
+    for at in [leader, follower] {
+        let ticket = cluster.submit(at, Request::Promote(voter));
+        cluster.run(50);
+        let result = cluster.changed(at, ticket).expect("answered");
+        assert_eq!(
+            result,
+            refused(MembershipError::NotCaughtUp { node: voter, behind: behind(&result) })
+        );
+    }
+}
+
+fn behind(result: &Result<(), RequestError>) -> u64 {
+    match result {
+        Err(RequestError::Membership(MembershipError::NotCaughtUp { behind, .. })) => *behind,
+        _ => 0,
+    }
+}

@@ -43,6 +43,8 @@ pub(super) enum DialFailure {
     Abandoned,
     /// The member's version of the protocol is too old for this client.
     TooOld,
+    /// The member and the client have no credentials in common.
+    Unauthenticated,
 }
 
 impl CandidateAddresses {
@@ -140,6 +142,16 @@ impl CandidateAddresses {
     /// Returns whether that holds for every address.
     pub(super) fn are_all_too_old(&self) -> bool {
         self.0.values().all(CandidateAddress::is_too_old)
+    }
+
+    /// Returns whether each address that has answered its last dial has refused the credentials,
+    /// and there is one.
+    pub(super) fn refuse_credentials(&self) -> bool {
+        let failures = || self.0.values().map(|it| it.failure.as_ref().map(|(kind, _)| *kind));
+        failures().any(|kind| kind == Some(DialFailure::Unauthenticated))
+            && failures().all(|kind| {
+                matches!(kind, Some(DialFailure::Unauthenticated | DialFailure::Unreachable))
+            })
     }
 
     /// Returns the earliest time at which an address is due.

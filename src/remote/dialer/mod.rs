@@ -43,6 +43,8 @@ pub(crate) struct Dialer {
     dialing_since: Option<Duration>,
     /// The number of dials that have failed since then.
     failed_dials: usize,
+    /// Whether a member has ever accepted this client.
+    was_accepted: bool,
     /// The time that the last successful dial took.
     dial_time: Duration,
     /// Whether the last member declined the client before the search had ended, as in an election.
@@ -99,6 +101,7 @@ impl Dialer {
             newest: None,
             dialing_since: None,
             failed_dials: 0,
+            was_accepted: false,
             dial_time: Duration::ZERO,
             was_declined_at_once: false,
             pause: None,
@@ -126,12 +129,40 @@ impl Dialer {
         link: &mut Link,
         now: Duration,
     ) {
+        self.fail_socket(id, DialFailure::Unreachable, why, link, now);
+    }
+
+    /// Reports that the handshake on a socket has failed for lack of common credentials.
+    pub(crate) fn refused(
+        &mut self,
+        id: SocketId,
+        why: &dyn fmt::Display,
+        link: &mut Link,
+        now: Duration,
+    ) {
+        self.fail_socket(id, DialFailure::Unauthenticated, why, link, now);
+    }
+
+    fn fail_socket(
+        &mut self,
+        id: SocketId,
+        failure: DialFailure,
+        why: &dyn fmt::Display,
+        link: &mut Link,
+        now: Duration,
+    ) {
         // If the link has already decided to leave this member, its reason is the more exact one.
         self.sync_with_link(link, now);
         if self.current == Some(id) {
             self.end_connection(DialFailure::Declined, why.to_string(), link, now);
         } else if self.sockets.contains_key(&id) {
-            self.record_failure(id, DialFailure::Unreachable, why.to_string(), link, now);
+            self.record_failure(id, failure, why.to_string(), link, now);
+            // The jobs of a client that has been working must outlast a mistake in a rotation of
+            // the secret, so only a new client gives up.
+            if !self.was_accepted && self.candidates.refuse_credentials() {
+                let tried = self.candidates.describe_failures();
+                link.refuse_waiting_calls(&SubmitError::NotAuthenticated { tried });
+            }
             self.failed_dials += 1;
             // Warn after 1, 2, 4, ... rounds over all addresses, so that an outage logs little.
             let rounds = self.failed_dials / self.candidates.len();
@@ -260,6 +291,7 @@ impl Dialer {
     /// Ends the search, and closes all sockets other than `current`.
     fn settle(&mut self, current: SocketId, link: &Link) {
         self.is_settled = true;
+        self.was_accepted = true;
         self.dialing_since = None;
         // The failures are forgotten only if the member serves all requests (`is_up`). The link
         // also accepts a member without a leader, for admin requests, and that must not end the

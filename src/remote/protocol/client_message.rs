@@ -21,7 +21,7 @@ use crate::{
     },
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     item::put_delimited,
-    op::{Detail, EventKind, Filter, Identities, Op, Step, Txn},
+    op::{Detail, EventKind, Filter, Identities, List, Op, Step, Txn, VoterList},
     path::Path,
     proto::{self, client_message_record, op_record, read_ask},
     release::Release,
@@ -260,6 +260,7 @@ fn request_to_proto(request: &Request) -> client_message_record::Kind {
         Request::Remove(id) => member_record(*id, codes::REMOVE),
         Request::ForceRemove(id) => member_record(*id, codes::FORCE_REMOVE),
         Request::FinishUpgrade => Proto::FinishUpgrade(true),
+        Request::SetVoterList(list) => Proto::SetVoterList(list.to_proto()),
         // These are never sent, because `Link` refuses them. The default protobuf message has the
         // change code 0, which a member would reject as malformed.
         Request::SetLimits(_) | Request::Demote(_) => Proto::Member(Default::default()),
@@ -326,6 +327,7 @@ fn request_from_proto(proto: client_message_record::Kind) -> Option<Request> {
             }
         }
         Proto::FinishUpgrade(_) => Request::FinishUpgrade,
+        Proto::SetVoterList(list) => Request::SetVoterList(VoterList::from_proto(list)?.into()),
         _ => return None,
     })
 }
@@ -354,6 +356,7 @@ fn read_to_proto(read: &Read) -> proto::ReadAsk {
         ReadOp::Scan { list, snapshot } => Proto::Scan(proto::ScanAsk {
             list: Some(list_to_proto(&list)),
             snapshot: snapshot.map(snapshot_to_proto),
+            with_acl: list.with_acl,
         }),
         // `View` is listed only to make the match complete. A view cannot leave the member's
         // process, so `Link` refuses that read.
@@ -407,7 +410,7 @@ fn read_from_proto(proto: proto::ReadAsk) -> Option<Read> {
             ReadOp::Descendants { path: path_from_bytes(&descendants.path)?, max: descendants.max }
         }
         Proto::Scan(scan) => ReadOp::Scan {
-            list: Box::new(list_from_proto(scan.list?).ok()?),
+            list: Box::new(List { with_acl: scan.with_acl, ..list_from_proto(scan.list?).ok()? }),
             snapshot: match scan.snapshot {
                 Some(snapshot) => Some(snapshot_from_proto(&snapshot)?),
                 None => None,

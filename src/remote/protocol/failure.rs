@@ -161,6 +161,7 @@ pub(super) fn refused_to_proto(error: &SubmitError) -> FailureRecord {
         | SubmitError::FoundersVote
         | SubmitError::Unreachable { .. }
         | SubmitError::MemberTooOld { .. }
+        | SubmitError::NotAuthenticated { .. }
         | SubmitError::Misuse(_) => FailureRecord {
             text: text_to_bytes(&error.to_string()),
             ..proto(refused::OTHER, 0, 0, 0)

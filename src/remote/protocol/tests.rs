@@ -241,7 +241,7 @@ fn found() -> Vec<ReadOutcome> {
 
 fn results() -> Vec<Result<Option<Outcome>, RequestError>> {
     let stat = Stat { version: 3, owner: Some(lease()), ..Stat::default() };
-    let child = Child { name: "b".into(), stat: Some(stat), data: None };
+    let child = Child { name: "b".into(), stat: Some(stat), data: None, acl: None };
     let page = Page { children: vec![child], resume: Some("b".into()), stat, count: None };
     let no_auth = OpError::NoAuth { path: path("/a"), right: Rights::READ };
     vec![

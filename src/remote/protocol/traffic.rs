@@ -43,6 +43,7 @@ impl ClientPayload {
                 | Request::Remove(_)
                 | Request::ForceRemove(_)
                 | Request::SetLimits(_)
+                | Request::SetVoterList(_)
                 | Request::FinishUpgrade => TrafficClass::Windowed,
             },
             Self::Read(_) | Self::Watch { .. } | Self::ObsoleteWatch | Self::Admin(_) => {

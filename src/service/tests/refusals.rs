@@ -63,6 +63,7 @@ fn refusals() -> Vec<SubmitError> {
         SubmitError::Refused { why: "unknown".into() },
         SubmitError::Unreachable { tried: "peer".into() },
         SubmitError::MemberTooOld { version: 5 },
+        SubmitError::NotAuthenticated { tried: "peer".into() },
         Misuse::ForeignToken.into(),
         SubmitError::Ended("removed".into()),
     ]
@@ -102,6 +103,7 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         | SubmitError::Limits(_)
         | SubmitError::NeedsRelease { .. }
         | SubmitError::MemberTooOld { .. }
+        | SubmitError::NotAuthenticated { .. }
         | SubmitError::NotHere { .. }
         | SubmitError::FoundersVote
         | SubmitError::Refused { .. }

@@ -24,11 +24,12 @@ use slog::Logger;
 
 use crate::{
     client::{Client, exit},
+    config::address::is_address,
     driver::{HostContext, LinkLoop},
     id::ClusterId,
     net::{EventLoop, NextTurn, Service},
     remote::{Dialer, LinkOptions, Password},
-    tcp::{ClusterSecret, Streams, TcpError, TcpOptions, client::sockets::Sockets, is_address},
+    tcp::{ClusterSecret, Streams, TcpError, TcpOptions, client::sockets::Sockets},
 };
 
 /// A builder for a remote client. See [`Client::connect`].

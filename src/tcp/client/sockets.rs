@@ -204,6 +204,9 @@ impl Sockets {
                     next = next.min(timeout_at);
                     self.dials.insert(id, dial);
                 }
+                Err(fault) if fault.is_authentication() => {
+                    self.dialer.refused(id, &fault, link, now);
+                }
                 Err(fault) => self.dialer.failed(id, &fault, link, now),
             }
         }

@@ -34,5 +34,6 @@ mod remote;
 mod scans;
 mod shutdown;
 mod views;
+mod voters;
 mod watches;
 mod writes;

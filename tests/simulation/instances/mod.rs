@@ -3,8 +3,8 @@
 //!
 //! Machines are given by their positions (`at`): first the founders, then the permanent learners,
 //! then the temporary learners that come and go. `run.rs` has the random runs and the basic faults.
-//! `scenarios.rs`, `operator.rs`, `returns.rs` and `stops.rs` have the scenarios, during which
-//! `checks.rs` and `progress.rs` check every step. `deployments.rs` and `neighbors.rs` enumerate
+//! `scenarios.rs`, `operator.rs`, `returns.rs`, `stops.rs` and `voters.rs` have the scenarios,
+//! during which `checks.rs` and `progress.rs` check every step. `deployments.rs` and `neighbors.rs` enumerate
 //! small deployments instead.
 
 #[cfg(test)]
@@ -21,6 +21,7 @@ mod scenarios;
 mod stops;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -51,6 +52,8 @@ struct World {
     conditions: Conditions,
     /// The number of permanent machines. Those of temporary learners follow them.
     size: usize,
+    /// The machines that an operator has last listed as the voters, in place of the founders.
+    listed: Option<BTreeSet<usize>>,
     checks: Checks,
     progress: Progress,
     /// The application of each process, which uses the recipes while `recipes` is set.
@@ -87,7 +90,16 @@ impl World {
         let mut checks = Checks::default();
         checks.voters = founders;
         let progress = Progress::default();
-        Self { cluster, conditions, size, checks, progress, applications, recipes: None }
+        Self {
+            cluster,
+            conditions,
+            size,
+            listed: None,
+            checks,
+            progress,
+            applications,
+            recipes: None,
+        }
     }
 
     /// Runs for long enough that the calls in flight complete, and all members get their entries.
@@ -126,9 +138,20 @@ impl World {
         self.cluster.names.heal();
     }
 
-    /// Returns the number of founders that the first machine is configured with.
+    /// Returns the number of machines that should vote.
     fn founders(&self) -> usize {
-        self.cluster.machines[0].settings().founders.len()
+        match &self.listed {
+            Some(listed) => listed.len(),
+            None => self.cluster.machines[0].settings().founders.len(),
+        }
+    }
+
+    /// Returns whether machine `at` should vote.
+    fn is_founder(&self, at: usize) -> bool {
+        match &self.listed {
+            Some(listed) => listed.contains(&at),
+            None => self.cluster.machines[at].settings().is_founder(),
+        }
     }
 
     fn client(&self, at: usize) -> Result<Client, String> {
@@ -155,7 +178,7 @@ impl World {
     /// Returns whether all permanent instances are ready members, and exactly the founders vote.
     fn is_healthy(&self) -> bool {
         let machines = &self.cluster.machines[..self.size];
-        let founders = machines.iter().filter(|machine| machine.settings().is_founder());
+        let founders = (0..self.size).filter(|at| self.is_founder(*at)).map(|at| &machines[at]);
         // `accepted_id` is the id of the member that a machine's instance currently runs.
         let founders: BTreeSet<NodeId> = founders.filter_map(Machine::accepted_id).collect();
         let is_complete = |status: Status| {

@@ -19,7 +19,7 @@ use crate::{
     wal::Fs as _,
 };
 
-type RescueOutcome = Receiver<Result<(), RescueError>>;
+pub(super) type RescueOutcome = Receiver<Result<(), RescueError>>;
 
 impl Run {
     /// Removes a healthy voter while another one is down or lags. If the cluster accepts that, it

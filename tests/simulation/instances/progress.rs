@@ -160,8 +160,9 @@ impl World {
     /// the case if it is leaving, or if it is not a founder, because the votes move back to the
     /// founders.
     fn may_hand_over(&self) -> bool {
-        let Some(leader) = self.leader().map(|at| &self.cluster.machines[at]) else { return false };
-        !leader.settings().is_founder()
+        let Some(at) = self.leader() else { return false };
+        let leader = &self.cluster.machines[at];
+        !self.is_founder(at)
             || leader.controller().is_some_and(|controller| controller.lock().is_leaving())
     }
 

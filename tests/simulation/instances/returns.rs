@@ -3,7 +3,7 @@
 //! Each begins with a healthy cluster. The founders are on the first machines, so the first learner
 //! is at the position `founders()`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use super::{World, run::Run};
 use crate::sim::runner::Runner as _;
@@ -62,30 +62,15 @@ impl Run {
         if self.world.founders() != 3 {
             return self.return_to_a_new_leader();
         }
-        let names: BTreeSet<String> = self.world.cluster.machines[..5]
-            .iter()
-            .map(|machine| machine.settings().name.clone())
-            .collect();
-        // The learners 3 and 4 return as founders with empty disks, and so with new ids.
-        self.shut_down(3);
-        self.shut_down(4);
-        self.world
-            .cluster
-            .machines
-            .iter_mut()
-            .for_each(|machine| machine.settings_mut().founders.clone_from(&names));
-        // Machines 0 and 1 restart with the new list. Machine 2 stops before the others join.
-        for at in 0..2 {
-            self.crash(at);
-            self.world.run_for(Duration::from_secs(1))?;
-            self.wait("the founder is back", |world| world.is_ready(at).then_some(()))?;
+        // The learners 3 and 4 return with empty disks, and so with new ids, which machine 2 misses.
+        for at in 2..5 {
+            self.shut_down(at);
         }
-        self.shut_down(2);
         for at in 3..5 {
             self.world.cluster.machines[at].empty_disk();
             self.world.cluster.machines[at].start_at(self.world.cluster.now);
         }
-        self.wait("five members vote", |world| (world.votes(3) && world.votes(4)).then_some(()))?;
+        self.set_voters(0..5)?;
         self.world.settle()?;
         self.shut_down(0);
         self.shut_down(1);
@@ -135,7 +120,7 @@ impl Run {
 
     /// Starts a machine, possibly at a new IP address. It must become ready without help.
     fn bring_back(&mut self, at: usize) -> Result<(), String> {
-        let is_founder = self.world.cluster.machines[at].settings().is_founder();
+        let is_founder = self.world.is_founder(at);
         if !is_founder && self.rng.below(2) == 0 {
             self.move_to_new_ip(at);
         }

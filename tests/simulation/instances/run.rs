@@ -156,7 +156,7 @@ impl Run {
 
     /// Injects one fault that needs no operator, and runs for a few seconds. Half of the time, the
     /// faults of the network then end.
-    fn inject_common_fault(&mut self) -> Result<(), String> {
+    pub(super) fn inject_common_fault(&mut self) -> Result<(), String> {
         let at = self.any();
         let other = self.any();
         let time = self.rng.exponential(Duration::from_secs(4));
@@ -195,7 +195,7 @@ impl Run {
 
     /// Returns whether the cluster keeps its quorum without the disk of machine `at`.
     pub(super) fn has_replica(&self, at: usize) -> bool {
-        self.world.founders() > 1 || !self.world.cluster.machines[at].settings().is_founder()
+        self.world.founders() > 1 || !self.world.is_founder(at)
     }
 
     /// Returns a random permanent machine.
@@ -212,8 +212,8 @@ impl Run {
         let cluster = &mut self.world.cluster;
         // The member may go back to an earlier term or index.
         cluster.machines[at].has_lost_data = true;
-        // A bit in a spare segment shows only at a start after that file has come into use. It then
-        // looks like a damaged last write, and the cluster may need this member's vote.
+        // A bit in a spare segment shows only at a start after that file has come into use. It can
+        // then look like a damaged last write, and the cluster may need this member's vote.
         cluster.machines[at].is_torn = true;
         cluster.intervenes_at.get_or_insert(cluster.now);
         self.report.damaged += 1;
@@ -243,8 +243,8 @@ impl Run {
         self.report.moved += 1;
     }
 
-    /// Ends all faults, and waits until the cluster is healthy. Returns the time that this took.
-    pub(super) fn heal(&mut self, expectation: &str) -> Result<Duration, String> {
+    /// Ends all faults.
+    pub(super) fn end_faults(&mut self) {
         let world = &mut self.world;
         let since = world.cluster.now;
         world.heal_network();
@@ -255,6 +255,13 @@ impl Run {
                 *starts_at = (since + Duration::from_secs(1)).min(*starts_at);
             }
         }
+    }
+
+    /// Ends all faults, and waits until the cluster is healthy. Returns the time that this took.
+    pub(super) fn heal(&mut self, expectation: &str) -> Result<Duration, String> {
+        self.end_faults();
+        let world = &self.world;
+        let since = world.cluster.now;
         // A member that was removed while it was down looks healthy until it hears of that, so the
         // cluster must stay healthy for a while: a second more than `call_time`, the time allowed
         // for a write.
@@ -310,7 +317,7 @@ mod tests {
     use crate::{sim::DeedKind, wal::Fs as _};
 
     #[test]
-    fn an_operator_restarts_a_needed_voter_with_a_flipped_bit_behind_its_log() {
+    fn a_sole_voter_with_a_flipped_bit_behind_its_log_needs_no_operator() {
         let result = Run::new(1, 1, Conditions::draw(1), 1).execute(|run| {
             run.heal("the cluster is bootstrapped")?;
             run.crash(0);
@@ -323,7 +330,7 @@ mod tests {
 
             run.heal("it votes again")?;
             let mut deeds = run.world.cluster.by_hand().iter();
-            assert!(deeds.any(|deed| deed.kind == DeedKind::AcceptCutTail));
+            assert!(!deeds.any(|deed| deed.kind == DeedKind::AcceptCutTail));
             Ok(())
         });
         result.unwrap();

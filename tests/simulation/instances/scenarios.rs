@@ -4,7 +4,7 @@
 //! the cluster recovers with its data. Many scenarios therefore only do the damage. A *stand-in* is
 //! a learner that votes in place of a founder that has left.
 
-use std::{collections::BTreeSet, mem, path::Path, time::Duration};
+use std::{mem, path::Path, time::Duration};
 
 use super::run::Run;
 use crate::{
@@ -50,6 +50,10 @@ scenarios! {
     restore_beside_a_working_cluster: 3, 0;
     restore_one_backup_twice: 1, 0;
     grow_to_three_founders: 1, 2;
+    change_voters_under_faults: 1, 2;
+    replace_a_dead_voter: 3, 1;
+    rescue_during_a_change_of_voters: 3, 2;
+    restore_after_a_change_of_voters: 3, 1;
     replace_all_founders: 1, 1;
     lose_a_replacement: 3, 0;
     lose_a_stand_in: 3, 2;
@@ -314,21 +318,13 @@ impl Run {
         if self.world.founders() > 1 {
             return self.replace_all_founders();
         }
-        let names: BTreeSet<_> = self.world.cluster.machines[..3]
-            .iter()
-            .map(|machine| machine.settings().name.clone())
-            .collect();
-        for at in 0..self.world.size {
-            self.world.cluster.machines[at].settings_mut().founders.clone_from(&names);
-            self.crash(at);
-            self.world.run_for(Duration::from_secs(2))?;
-        }
+        self.set_voters(0..3)?;
         self.heal("three members vote")?;
         // From here on, the check of the number of voters expects three.
         self.world.checks.voters = 3;
         if self.rng.below(2) == 0 {
-            // The former sole founder must not bootstrap again, even if it reaches no other
-            // instance.
+            // The former sole founder still lists only itself. It must not bootstrap again, even if
+            // it reaches no other instance.
             self.world.isolate(0);
         }
         self.wipe(0);

@@ -187,6 +187,7 @@ impl Machine {
             found_at_once: false,
             never_found: own.never_found,
             is_in_process: false,
+            are_founders_temporary: false,
             advertise: own.advertises.then(|| format!("{}:{PORT}", own.ip)),
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             session_ttl: Duration::from_secs(4),

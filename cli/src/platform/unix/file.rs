@@ -54,5 +54,17 @@ pub(crate) fn other_owner(dir: &Path) -> Option<(u32, u32)> {
     (owner != user).then_some((owner, user))
 }
 
+/// Gives the files in `dir` to the owner and the group of `model`, if that is another user's.
+/// Returns whether they belong to root.
+pub(crate) fn give_files_to_owner(dir: &Path, model: &Path) -> io::Result<bool> {
+    let owner = fs::metadata(model)?;
+    if other_owner(model).is_some() {
+        for entry in fs::read_dir(dir)? {
+            std::os::unix::fs::lchown(entry?.path(), Some(owner.uid()), Some(owner.gid()))?;
+        }
+    }
+    Ok(owner.uid() == 0)
+}
+
 /// The name of the file that [`lock_directory`] creates. Unix locks the directory itself.
 pub(crate) const DIRECTORY_LOCK: Option<&str> = None;

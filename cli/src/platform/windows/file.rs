@@ -54,6 +54,10 @@ pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
     None
 }
 
+pub(crate) fn give_files_to_owner(_: &Path, _: &Path) -> io::Result<bool> {
+    Ok(false)
+}
+
 pub(crate) const DIRECTORY_LOCK: Option<&str> = Some(LOCK_NAME);
 
 const LOCK_NAME: &str = "restore.lock";

@@ -10,7 +10,6 @@ use std::{
 };
 
 use super::{Options, store};
-use crate::console;
 
 /// The subdirectory of `dataDir` that holds the store.
 pub(crate) const STORE_DIR: &str = "quorate";
@@ -48,19 +47,20 @@ impl ZooKeeperData {
         Ok(found.into_iter().max_by_key(|existing| existing.modified))
     }
 
-    /// Warns if ZooKeeper has run since the store in `data` was last written.
-    pub(crate) fn warn_if_newer_than(&self, data: &Path) {
+    /// Fails if ZooKeeper has run since the store in `data` was last written.
+    pub(crate) fn check_older_than(&self, data: &Path) -> Result<(), String> {
         let written = newest(data, quorate::internal::is_store_file).ok().flatten();
-        if written.is_some_and(|written| written < self.modified) {
-            console::log(format_args!(
-                "warning: ZooKeeper has written to {} after quorate last wrote to {}, and those \
-                 changes are not served: to serve them, move the latter away on all servers, and \
-                 run `quorate import {}` on one",
-                self.dir.display(),
-                data.display(),
-                self.import_arguments
-            ));
+        if written.is_none_or(|written| written >= self.modified) {
+            return Ok(());
         }
+        Err(format!(
+            "ZooKeeper has written to {0} after quorate last wrote to {1}, so this server would \
+             hide those changes. To serve them, move {1} away on all servers, and run `quorate \
+             import {2}` on one. To give them up, move {0} away",
+            self.dir.display(),
+            data.display(),
+            self.import_arguments
+        ))
     }
 }
 

@@ -121,10 +121,16 @@ fn open_store(
 ) -> Result<(OpenStore, Role, Option<ZooKeeperData>), Failure> {
     let data = options.data()?;
     let server = options.id()?;
-    let zookeeper = match options.bootstrap_empty {
-        Some(true) => None,
-        _ => ZooKeeperData::find(options)?,
+    let zookeeper = match ZooKeeperData::find(options) {
+        // The option also lets a server start that may not read ZooKeeper's files.
+        Err(_) if options.bootstrap_empty == Some(true) => None,
+        found => found?,
     };
+    // Opening writes to the store, which would make it look recent.
+    if let Some(existing) = &zookeeper {
+        existing.check_older_than(data)?;
+    }
+    let zookeeper = if options.bootstrap_empty == Some(true) { None } else { zookeeper };
     // A lone server must not start empty beside ZooKeeper's data. If there are other servers, one
     // of them may have imported that data, so this one starts and waits to join it.
     let refuse_to_hide_data = || {
@@ -137,9 +143,6 @@ fn open_store(
     if !store::exists(data) {
         // Opening creates a store, so check first: a refused start then leaves nothing behind.
         refuse_to_hide_data()?;
-    }
-    if let Some(existing) = &zookeeper {
-        existing.warn_if_newer_than(data);
     }
     let mut dir = store::directory(data, options.cluster());
     let store = store::open(&mut dir, server)?;
@@ -193,7 +196,9 @@ fn configure(
     // had other members, so it skips that wait.
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
-    let config = config.logger(logger.clone());
+    let config = quorate::internal::with_cluster_name(config, options.cluster_name());
+    let config =
+        config.logger(logger.clone()).accept_cut_tail(options.accept_cut_tail == Some(true));
     // The options do not include the size of the watch history. `default_history` lets a new
     // cluster use its default size, although `limits` is called.
     let config = quorate::internal::with_default_history(config.limits(options.limits()));

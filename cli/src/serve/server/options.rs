@@ -34,6 +34,11 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_BOOTSTRAP_EMPTY", value_name = "yes|no", help_heading = SERVER)]
     #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
     pub(crate) bootstrap_empty: Option<bool>,
+    /// Vote although the last write to the log was damaged, and may be lost. Use it for one start,
+    /// if the server asks for it [default: no]
+    #[arg(long, env = "QUORATE_ACCEPT_CUT_TAIL", value_name = "yes|no", help_heading = SERVER)]
+    #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
+    pub(crate) accept_cut_tail: Option<bool>,
 
     /// Name of the ensemble; give each environment its own [default: zookeeper]
     #[arg(long, env = "QUORATE_CLUSTER_NAME", value_name = "NAME", help_heading = ENSEMBLE)]

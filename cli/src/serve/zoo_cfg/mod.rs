@@ -59,7 +59,14 @@ impl ZooCfg {
         }
         flags.zoo_cfg.file = Some(file.to_owned());
         flags.zoo_cfg.dynamic_file = dynamic_file;
-        Self::parse(keys, ignored, flags).map_err(|why| Failure::in_file(file, why))
+        match (Self::parse(keys, ignored, flags), properties::swallowed_setting(file)) {
+            (Ok(mut cfg), hint) => {
+                cfg.remarks.extend(hint.map(|hint| format!("warning: {hint}")));
+                Ok(cfg)
+            }
+            (Err(why), Some(hint)) => Err(Failure::in_file(file, format!("{why}; {hint}"))),
+            (Err(why), None) => Err(Failure::in_file(file, why)),
+        }
     }
 
     fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {

@@ -253,6 +253,15 @@ fn an_error_in_the_dynamic_file_names_it() {
 }
 
 #[test]
+fn a_backslash_that_swallows_the_next_line_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("zoo.cfg");
+    std::fs::write(&file, "# a\\\ndataDir=data\\\nclientPort=2181\n").unwrap();
+    let error = ZooCfg::read(&file, &[], Options::default()).unwrap_err().to_string();
+    assert!(error.contains("line 2 ends with a backslash"), "{error}");
+}
+
+#[test]
 fn each_value_without_effect_gets_a_warning() {
     // The first key of each case is the one without effect. The value `hidden` is a password, which
     // no warning may repeat.

@@ -38,13 +38,26 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
     };
     let vacant = partitions_with(ProblemKind::Vacant).len();
     let failed = partitions_with(ProblemKind::Failed);
+    // The job's own page shows every partition, and lists every owner and range.
+    let is_whole = cells_max == u32::MAX;
+    let legend_max = if is_whole { usize::MAX } else { LEGEND_MAX };
+    let ranges = |claims: &[&Claim]| {
+        let partitions = claims.iter().filter_map(|claim| claim.partition);
+        if is_whole {
+            format::first_ranges(partitions, usize::MAX)
+        } else {
+            format::ranges(partitions)
+        }
+    };
     html! {
         .grid.dense[!is_numbered] role="img" aria-label="The partitions by owner" {
             @for partition in 0..shown {
                 @let cell = cells.get(&partition);
                 // A large grid omits the owner's name from each cell, to keep the page small.
-                @let owner = if is_numbered { cell } else { None };
-                @let owner = owner.map(|(_, claim)| survey.instances.label_of(claim));
+                @let owner = if shown <= TITLED_MAX { cell } else { None };
+                @let owner = owner.map(|(_, claim)| {
+                    format!("{partition}: {}", survey.instances.label_of(claim))
+                });
                 @let class = cell.map_or("vacant", |(index, _)| &classes[*index]);
                 i class=(if failed.binary_search(&partition).is_ok() { "failed" } else { class })
                     title=(owner.unwrap_or_else(|| partition.to_string())) {
@@ -54,14 +67,15 @@ pub(super) fn grid(job: &Job, count: u32, survey: &Survey, cells_max: u32) -> Ma
         }
         @if shown < count { p.quiet { "The first " (shown) " of " (count) " partitions." } }
         ul.legend {
-            @for (claims, class) in owners.values().zip(&classes).take(LEGEND_MAX) {
+            @for (claims, class) in owners.values().zip(&classes).take(legend_max) {
                 li {
                     i class=(class) {}
                     (holder_link(claims[0], survey))
                     b { (times(claims.len())) }
+                    span.ranges { (ranges(claims)) }
                 }
             }
-            @if owners.len() > LEGEND_MAX { li { "and " (owners.len() - LEGEND_MAX) " more" } }
+            @if owners.len() > legend_max { li { "and " (owners.len() - legend_max) " more" } }
             @if !failed.is_empty() { li { i.failed {} "failed" b { (times(failed.len())) } } }
             @if vacant > 0 { li { i.vacant {} "no owner" b { (times(vacant)) } } }
         }
@@ -132,9 +146,11 @@ fn describe(run: &Run) -> String {
 }
 
 /// The number of colours in style.css.
-const COLOURS: usize = 8;
+const COLOURS: usize = 16;
 /// The number of partitions up to which the cells are large enough to show their numbers.
-const NUMBERED_MAX: u32 = 128;
+const NUMBERED_MAX: u32 = 256;
+/// The number of partitions up to which each cell names its owner.
+const TITLED_MAX: u32 = 1_024;
 /// The number of owners that the legend lists.
 const LEGEND_MAX: usize = 24;
 const UPCOMING_SHOWN: usize = 3;

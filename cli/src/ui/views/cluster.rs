@@ -1,11 +1,18 @@
 //! The members, and the recent elections.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use quorate::NodeId;
 
 use super::table;
 use crate::{
-    elections, fleet::Statuses, format, members::role_and_state, status::troubles,
+    elections,
+    fleet::Statuses,
+    format,
+    members::role_and_state,
+    print,
+    status::{silent_members, troubles},
     ui::state::Latest,
 };
 
@@ -20,10 +27,7 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
         ("Tree", format::bytes(status.tree_bytes)),
         ("Sessions", status.sessions.to_string()),
     ];
-    let troubles = statuses.all().flat_map(|status| {
-        troubles(status, &statuses.names).into_iter().map(|trouble| (status.id, trouble))
-    });
-    let troubles: Vec<_> = troubles.collect();
+    let troubles = troubles_by_subject(statuses);
     let elections = elections::merge(statuses);
     html! {
         .figures {
@@ -31,10 +35,14 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
         }
         @if !troubles.is_empty() {
             section #problems { h2 { "Problems" } ul.problems {
-                @for (member, trouble) in troubles {
+                @for (trouble, member) in troubles {
                     li {
-                        span.badge.bad { "member " (statuses.names.label(member)) }
-                        span { (format::text(&trouble, 400)) }
+                        span.badge.bad {
+                            @if let Some(member) = member {
+                                "member " (statuses.names.label(member))
+                            } @else { "cluster" }
+                        }
+                        span { (print::line(&trouble)) }
                     }
                 }
             } }
@@ -51,7 +59,7 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
                     li {
                         (election.summary())
                         @for reason in election.reasons() {
-                            p.quiet { (format::text(&reason, 400)) }
+                            p.quiet { (print::line(&reason)) }
                         }
                     }
                 }
@@ -60,12 +68,29 @@ pub(in crate::ui) fn render(latest: &Latest) -> Markup {
     }
 }
 
+/// Returns each trouble once, with the member that it is about, unless it concerns several.
+fn troubles_by_subject(statuses: &Statuses) -> BTreeMap<String, Option<NodeId>> {
+    let mut subjects = BTreeMap::new();
+    for status in statuses.all() {
+        for trouble in troubles(status, &statuses.names) {
+            subjects
+                .entry(trouble)
+                .and_modify(|subject| *subject = None)
+                .or_insert(Some(status.id));
+        }
+    }
+    // A member that is down is reported by the healthy ones.
+    let silent = statuses.all().flat_map(silent_members);
+    subjects.extend(silent.map(|(member, trouble)| (trouble, Some(member))));
+    subjects
+}
+
 fn row(member: NodeId, statuses: &Statuses) -> Vec<String> {
     let (role, state) = role_and_state(&statuses.asked, member);
     // `asked` marks the member that the command is connected to. The page asks all members, so it
     // does not single that one out.
     let state = if state == "asked" { "answers" } else { state };
-    let address = format::text(statuses.names.address(member).unwrap_or_default(), 64);
+    let address = print::line(statuses.names.address(member).unwrap_or_default());
     let mut cells = vec![member.to_string(), role.to_owned(), state.to_owned(), address];
     // A member that lags may not know the latest commit, so the highest of all members counts.
     let commit = statuses.all().map(|status| status.commit).max().unwrap_or(0);

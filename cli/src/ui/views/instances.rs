@@ -29,10 +29,10 @@ struct Work<'a> {
 
 pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> Markup {
     let instances = &survey.instances;
+    let needle = query.needle();
     let is_selected = |(session, work): &(SessionId, Work<'_>)| {
-        instances.matches(*session, &query.filter)
-            || instances.label(Some(*session)).contains(&query.filter)
-            || work.held.iter().any(|(job, _)| job.path.as_str().contains(&query.filter))
+        instances.mentions(*session, &needle)
+            || work.held.iter().any(|(job, _)| job.path.as_str().to_lowercase().contains(&needle))
     };
     let mut selected: Vec<_> = work(survey).into_iter().filter(is_selected).collect();
     // The instances that hold something come first.
@@ -128,7 +128,7 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
             }
             td { (work.waits) }
             td { (report.map(|report| format::duration(report.ttl)).unwrap_or_default()) }
-            td { (report.map(|report| format::text(&report.version, 20)).unwrap_or_default()) }
+            td { (report.map(|report| crate::print::line(&report.version)).unwrap_or_default()) }
             td.path { (session) }
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
-    let title = format::text(&query.path, 200);
+    let title = crate::print::line(&query.path);
     let Some(job) = Path::new(&query.path).ok().and_then(|path| survey.job(&path)) else {
         return html! { h1.path { (title) } p.quiet { "No job is at this path now." } };
     };

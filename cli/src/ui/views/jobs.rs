@@ -7,6 +7,7 @@ use super::{badge, charts, command, head, holder_link, job_link, paginate};
 use crate::{
     format,
     jobs::text::oldest,
+    print,
     status::troubles,
     survey::{Job, Kind, Survey},
     ui::{
@@ -24,8 +25,9 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
     troubles.dedup();
     let survey = latest.survey.as_ref().map(|survey| &*survey.value);
     let Some(survey) = survey else { return cluster_problems(&troubles) };
+    let needle = query.needle();
     let mut jobs: Vec<&Job> =
-        survey.jobs.iter().filter(|job| matches(job, survey, &query.filter)).collect();
+        survey.jobs.iter().filter(|job| matches(job, survey, &needle)).collect();
     // Jobs with problems come first, and then leaderships, schedules and partitions (`can_move`),
     // which thousands of locks must not bury.
     jobs.sort_by_key(|job| (job.problems.is_empty(), !job.can_move()));
@@ -34,6 +36,12 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
         rows.iter().filter_map(|job| chart(job, survey)).take(CHARTS_MAX).collect();
     html! {
         (problems(survey, &troubles, latest.staleness().is_none()))
+        @if let Some(age) = survey.search_age {
+            p #search-age .quiet {
+                "The tree is large, so it was last searched for new jobs "
+                (format::duration(age)) " ago."
+            }
+        }
         section #jobs {
             h2 { "Jobs" small { (jobs.len()) } }
             @if jobs.is_empty() {
@@ -58,15 +66,10 @@ pub(in crate::ui) fn render(latest: &Latest, query: &Query) -> Markup {
 
 /// Returns whether the text in the search box selects `job`, by its path, kind or an instance.
 fn matches(job: &Job, survey: &Survey, filter: &str) -> bool {
-    job.path.as_str().contains(filter)
+    let mut sessions = job.claims().filter_map(|claim| claim.session);
+    job.path.as_str().to_lowercase().contains(filter)
         || job.kind.name() == filter
-        || job.claims().any(|claim| {
-            claim.session.is_some_and(|session| survey.instances.matches(session, filter))
-                || survey
-                    .instances
-                    .report_of(claim)
-                    .is_some_and(|report| report.name.contains(filter))
-        })
+        || sessions.any(|session| survey.instances.mentions(session, filter))
 }
 
 /// Renders the list of problems. Without any, it says so only if the survey `is_fresh`.
@@ -99,7 +102,12 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
                             b { (marker.label()) }
                             // After `--`, a name that starts with a hyphen is not taken for an
                             // option.
-                            (command(&["undrain", "--", &marker.name]))
+                            @match marker.scope.znode().filter(|path| !path.is_root()) {
+                                Some(path) => {
+                                    (command(&["undrain", "--", &marker.name, path.as_str()]))
+                                }
+                                None => (command(&["undrain", "--", &marker.name])),
+                            }
                         }
                     }
                 }
@@ -126,7 +134,7 @@ fn cluster_problems(troubles: &[String]) -> Markup {
 fn trouble_items(troubles: &[String]) -> Markup {
     html! {
         @for trouble in troubles {
-            li { a.badge.bad href="cluster" { "cluster" } span { (format::text(trouble, 400)) } }
+            li { a.badge.bad href="cluster" { "cluster" } span { (print::line(trouble)) } }
         }
     }
 }

@@ -55,6 +55,7 @@ fn settings() -> Settings {
         found_at_once: false,
         never_found: false,
         is_in_process: false,
+        are_founders_temporary: false,
         advertise: None,
         listen: ([0, 0, 0, 0], 1).into(),
         session_ttl: at(10),

@@ -269,6 +269,7 @@ impl Model {
                 self.release = self.release.max(release);
                 origin.map_or(Applied::Nothing, |origin| Applied::Administered { origin })
             }
+            Command::SetVoterList { origin, .. } => Applied::Administered { origin },
             Command::PinStore { .. } | Command::CompareStates { .. } => Applied::Nothing,
         }
     }

@@ -60,6 +60,7 @@ impl Model {
             name: name.to_owned(),
             stat: (list.with_stat && readable).then_some(stat),
             data: (list.with_data && readable).then_some(data),
+            acl: None,
         })
     }
 

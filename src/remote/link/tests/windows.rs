@@ -458,7 +458,8 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
             tell(&mut link, first[0], armed(0));
             tell(&mut link, first[0], content(0, &[("/a/b", &data)], true));
         } else {
-            let children = vec![Child { name: "b".into(), stat: None, data: Some(data.into()) }];
+            let children =
+                vec![Child { name: "b".into(), stat: None, data: Some(data.into()), acl: None }];
             let page =
                 Page { children, resume: None, stat: crate::op::Stat::default(), count: None };
             let result = Ok(Some(Outcome::Listed(page)));

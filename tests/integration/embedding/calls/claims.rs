@@ -136,9 +136,11 @@ fn a_release_during_a_long_partition_times_out_and_leaves_no_znode() {
         calls.into_iter().for_each(|call| cluster.node(1).release(call));
         cluster.run(25 * SECOND);
         cluster.cut_off.clear();
-        for call in calls {
-            assert!(cluster.has_event(call) && cluster.failure(call).outcome_unknown());
+        for call in &calls[..2] {
+            assert!(cluster.has_event(*call) && cluster.failure(*call).outcome_unknown());
         }
+        // The lease has no znodes, and expires by itself if it was granted.
+        assert!(matches!(cluster.events.pop(), Some((_, Event::Released { .. }))));
         cluster.run(5 * SECOND);
         assert_eq!((cluster.children("/lock"), &cluster.events[..]), (0, &[][..]));
     }

@@ -6,6 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 ///
 /// This is no error, because a proxy may stand between the two. A name is not resolved.
 pub(super) fn warning(announced: &str, listen: SocketAddr) -> Option<String> {
+    let remedy = remedy(announced, listen)?;
+    Some(format!(
+        "other instances cannot connect to this one, which announces {announced} but listens on \
+         {listen}: {remedy}"
+    ))
+}
+
+/// Returns what to change if a connection to `announced` cannot reach a listener at `listen`.
+pub(super) fn remedy(announced: &str, listen: SocketAddr) -> Option<String> {
     let (host, _) = announced.rsplit_once(':')?;
     // An IPv6 address has brackets, and may name its interface after a `%`.
     let without_zone = host.trim_matches(['[', ']']).split('%').next()?;
@@ -19,18 +28,14 @@ pub(super) fn warning(announced: &str, listen: SocketAddr) -> Option<String> {
     // addresses may differ for a good reason, such as NAT.
     let is_only_one_loopback =
         !listen_ip.is_unspecified() && listen_ip.is_loopback() != ip.is_loopback();
-    let remedy = if ip.is_unspecified() {
-        "give `advertise` an address of this machine".to_owned()
+    if ip.is_unspecified() {
+        Some("give `advertise` an address of this machine".to_owned())
     } else if is_other_family || is_only_one_loopback {
         let all = if ip.is_ipv6() { "[::]" } else { "0.0.0.0" };
-        format!("listen on {all}:{}, unless a proxy forwards the connections", listen.port())
+        Some(format!("listen on {all}:{}, unless a proxy forwards the connections", listen.port()))
     } else {
-        return None;
-    };
-    Some(format!(
-        "other instances cannot connect to this one, which announces {announced} but listens on \
-         {listen}: {remedy}"
-    ))
+        None
+    }
 }
 
 #[cfg(test)]
