@@ -54,14 +54,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let buckets = [0.001, 0.01, 0.1, 1.0];
     let metrics = PrometheusBuilder::new().set_buckets(&buckets)?.install_recorder()?;
-    let member = Member::builder("operated")
+    let mut builder = Member::builder("operated")
         .data(data)
         .listen(address)
         .founders(founders.split(','))
         .found_at_once(true)
         .session_ttl(Duration::from_secs(3))
-        .logger(Logger::root(Stderr, slog::o!()))
-        .start()?;
+        .logger(Logger::root(Stderr, slog::o!()));
+    if let Some(file) = env::var_os("QUORATE_SECRET_FILE") {
+        builder = builder.secret(quorate::tcp::ClusterSecret::from_file(file)?);
+    }
+    let member = builder.start()?;
     member.set_name(name)?;
     member.ready().wait()?;
     start_jobs(&member.with_failure_policy(FailurePolicy::restart(|_| {})), name)?;

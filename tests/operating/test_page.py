@@ -3,10 +3,14 @@
 import base64
 import json
 import os
+import signal
+import tempfile
+import time
 import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from urllib.parse import urlencode
 
 from cluster import ClusterTest, free_address, program, until
@@ -170,6 +174,95 @@ class Page(BrowserTest):
         self.visit("job", path="/shards")
         until("all owners", lambda: self.count(".grid i:not(.vacant)") == 10_000, seconds=300)
         self.screenshot("bulk-partitions")
+
+
+class Truth(BrowserTest):
+    def member_with_role(self, role: str) -> str:
+        member = next(line for line in self.lines("members") if line["role"] == role)
+        return next(name for name in self.names if self.addresses[name] == member["address"])
+
+    def test_a_hidden_election_disappears(self) -> None:
+        self.visit("jobs")
+        self.await_text("/leader", "#jobs")
+        self.say("acl", "/leader", "world:anyone:cdwa")
+        until("its end", lambda: "/leader" not in self.text())
+        self.assertNotIn('path="/leader"', fetch(self.url + "metrics")[1])
+
+    def test_a_frozen_follower_causes_no_election_and_a_dead_one_is_marked(self) -> None:
+        name = self.member_with_role("voter")
+        self.visit("cluster")
+        self.await_text("Elections")
+        elections = self.count("#elections li, #elections tbody tr")
+        self.instances[name].send_signal(signal.SIGSTOP)
+        time.sleep(15)
+        self.instances[name].send_signal(signal.SIGCONT)
+        until("all instances", self.is_settled)
+        self.visit("cluster")
+        self.assertEqual(self.count("#elections li, #elections tbody tr"), elections)
+        self.assertNotIn("the leader was lost", self.text("#elections"))
+
+        self.instances[name].kill()
+        self.await_text(self.addresses[name], "#problems .badge")
+        badges = self.evaluate("[...document.querySelectorAll('.badge.bad')].map(b => b.innerText)")
+        for other in set(self.names) - {name}:
+            self.assertNotIn(self.addresses[other], " ".join(badges))
+
+    def test_commands_ranges_errors_and_the_filter_are_exact(self) -> None:
+        for query in "WEB-2", "web-2 ", str(self.instances["web-2"].pid):
+            self.visit("instances", q=query)
+            self.await_text("web-2")
+            self.assertNotIn("web-3", self.text("table"))
+        self.visit("job", path="/ingest")
+        until("the ranges", lambda: self.count(".ranges") == 3)
+        self.assertIn(self.text(".ranges"), self.say("jobs", "/ingest"))
+
+        error = "the mail server said " + "no " * 40 + "for good"
+        self.say("set", "/test/fail-invoices", error)
+        self.visit("job", path="/invoices")
+        self.await_text(error)
+
+        for path in "/leader", "/report":
+            self.say("drain", "web-3", path)
+        self.visit("jobs")
+        for path in "/leader", "/report":
+            self.await_text(f"quorate undrain -- web-3 {path}")
+
+
+class Secret(BrowserTest):
+    def setUp(self) -> None:
+        secret = self.enterContext(tempfile.NamedTemporaryFile("w"))
+        print(os.urandom(16).hex(), file=secret, flush=True)
+        self.enterContext(mock.patch.dict(os.environ, QUORATE_SECRET_FILE=secret.name))
+        super().setUp()
+
+    def click(self, text: str) -> None:
+        links = "[...document.querySelectorAll('main a')]"
+        self.evaluate(f"{links}.find(link => link.innerText == {json.dumps(text)}).click()")
+
+    def submit(self, field: str, text: str) -> None:
+        self.evaluate(f"document.querySelector('main {field}').value = {json.dumps(text)}")
+        self.evaluate(f"document.querySelector('main {field}').form.requestSubmit()")
+
+    def test_one_value_among_twenty_thousand_is_found(self) -> None:
+        with (self.directory / "volumes").open("w") as file:
+            for number in range(20_000):
+                data = {"base64": base64.b64encode(number.to_bytes(8)).decode()}
+                print(json.dumps({"path": f"/volumes/v{number:05}", "data": data}), file=file)
+        self.say("load", file.name)
+
+        self.visit("tree")
+        self.submit("[name=path]", "/volumes/")
+        self.await_text("v00099", "#names")
+        self.click("Next")
+        self.await_text("v00199", "#names")
+        self.submit("[name=q]", "V17351 ")
+        self.await_text("v17351", "#names")
+        self.assertEqual(self.count("#names tbody tr"), 1)
+        self.screenshot("filter")
+        self.click("v17351")
+        self.await_text("v17351/", "h1")
+        self.click("Show")
+        self.await_text("00 00 00 00 00 00 43 c7", "#value")
 
 
 class Markup(BrowserTest):
