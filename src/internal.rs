@@ -154,6 +154,12 @@ pub fn lasting(txn: Txn) -> Txn {
     txn.lasting()
 }
 
+/// Keeps a client from moving to members at other addresses than the given ones.
+#[cfg(feature = "tcp")]
+pub fn pinned(connect: crate::tcp::Connect) -> crate::tcp::Connect {
+    connect.pinned()
+}
+
 /// Returns the clients of the member that a remote client is connected to.
 #[cfg(feature = "driver")]
 pub fn client_loads(client: &Client) -> Completion<ClientLoads> {

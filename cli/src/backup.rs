@@ -64,8 +64,8 @@ impl Backup {
         if !self.stale {
             return Err(failure.reworded(|why| {
                 format!(
-                    "{why}. No backup was written; without a quorum, --stale saves a state that may \
-                     lack acknowledged writes"
+                    "{why}. No backup was written; without a quorum, --stale saves a state that \
+                     may lack acknowledged writes"
                 )
             }));
         }
@@ -75,7 +75,7 @@ impl Backup {
              the latest writes",
             status.id
         ));
-        let client = cluster.connector(&[address])?.allow_stale_images().start();
+        let client = cluster.connector_of_member(address)?.allow_stale_images().start();
         Ok((download(&client.map_err(Failure::failed)?, &status)?, status))
     }
 }
@@ -104,7 +104,7 @@ fn download(client: &Client, status: &Status) -> Result<Image, Failure> {
 fn most_recent_member(cluster: &Cluster) -> Result<(&str, Status), Failure> {
     let mut requests = Vec::new();
     for address in cluster.addresses() {
-        let client = cluster.connector(&[address])?.start().map_err(Failure::usage)?;
+        let client = cluster.connector_of_member(address)?.start().map_err(Failure::usage)?;
         requests.push((address, client.status()));
     }
     let start = Instant::now();

@@ -79,6 +79,12 @@ impl Cluster {
             .collect()
     }
 
+    /// Like [`connector`](Self::connector), for a client that stays with the member at `address`,
+    /// even if that has no leader.
+    pub(crate) fn connector_of_member(&self, address: &str) -> Result<Connect, Failure> {
+        self.connector(&[address]).map(quorate::internal::pinned)
+    }
+
     /// Returns the builder of a client that connects to `addresses` with these credentials.
     pub(crate) fn connector(&self, addresses: &[&str]) -> Result<Connect, Failure> {
         // Incomplete credentials must not result in a plaintext or anonymous connection.

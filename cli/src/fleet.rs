@@ -179,7 +179,7 @@ impl<'a> Fleet<'a> {
 
     fn client_for(&mut self, address: &str) -> Option<Client> {
         if !self.clients.contains_key(address) {
-            let client = self.cluster.connector(&[address]).ok()?.start().ok()?;
+            let client = self.cluster.connector_of_member(address).ok()?.start().ok()?;
             self.clients.insert(address.to_owned(), client);
         }
         self.clients.get(address).cloned()

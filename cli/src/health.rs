@@ -12,6 +12,7 @@ use crate::{
     fleet::Fleet,
     member_names::{MemberNames, is_server_number},
     print, status,
+    status::LOST_QUORUM,
 };
 
 #[derive(Args)]
@@ -33,7 +34,11 @@ impl Health {
         let known = current.as_ref().ok().or(local_status.as_ref());
         let names = known.map(|status| member_names(cluster, &client, status));
         let names = names.unwrap_or_default();
-        let troubles = known.map(|status| status::troubles(status, &names)).unwrap_or_default();
+        let mut troubles = known.map(|status| status::troubles(status, &names)).unwrap_or_default();
+        // Unlike a `Member`, a numbered server cannot tell that the others have lost their disks.
+        if current.is_err() && known.is_some_and(|status| status.configured.len() > 1) {
+            troubles.push(format!("no quorum. {LOST_QUORUM}"));
+        }
         let leader = current.as_ref().ok().and_then(|status| status.leader);
         // Unlike the health, readiness concerns only this member, which may for example lag.
         let is_ready = current.as_ref().is_ok_and(|status| status.check_ready().is_ok());

@@ -112,6 +112,10 @@ impl Members {
 }
 
 fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
+    // An instance that has not joined knows no members. The wait for a quorum moves on from it.
+    if !client.status().wait()?.belongs {
+        status::current(client, TIMEOUT)?;
+    }
     let statuses = Fleet::new(cluster, client.clone()).statuses()?;
     let status = &statuses.asked;
     let mut rows = Vec::new();
@@ -162,7 +166,8 @@ impl SetVoters {
         progress::report(describe, || client.set_voters(&self.addresses, self.wait).wait())
             .map_err(|error| Failure::of_superuser("a membership change", error))?;
         print::note(format_args!(
-            "the voters are {}\ngive the instances this list as their founders, for their next start",
+            "the voters are {}\ngive the instances this list as their founders, for their next \
+             start",
             self.addresses.join(", ")
         ));
         Ok(())
@@ -251,7 +256,7 @@ impl Promote {
         let id = self.id;
         let name = names.brief(id);
         let describe = || format!("waiting for member {name} to catch up");
-        // This only checks that the id is that of a member, because `add_voter` would add any other.
+        // This only checks that the id is a member's, because `add_voter` would add any other.
         is_voter(status, id, names)?;
         let server = status.server_number(id);
         progress::report(describe, || client.add_voter(server, self.wait).wait())

@@ -29,8 +29,8 @@ pub(crate) struct Remove {
     /// Fail unless the znode has this version, as shown by `get --json`
     #[arg(long, value_name = "N", conflicts_with = "recursive")]
     version: Option<u64>,
-    /// Also delete the claims of running jobs, and subtrees in which an ACL may hide some. A job can
-    /// then run twice at the same time
+    /// Also delete the claims of running jobs, and subtrees in which an ACL may hide some. A job
+    /// can then run twice at the same time
     #[arg(long)]
     force: bool,
 }

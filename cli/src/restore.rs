@@ -152,8 +152,8 @@ impl Restore {
         // `--cluster-name`, whose help mentions the zoo.cfg.
         if let Some(name) = self.name.as_ref().filter(|name| *name != CLUSTER) {
             return Err(Failure::usage(format!(
-                "--name {name}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
-                 of each server has `quorate.clusterName={name}`, use --cluster-name {name}"
+                "--name {name}: the cluster of `quorate serve` is named `{CLUSTER}`; if the \
+                 zoo.cfg of each server has `quorate.clusterName={name}`, use --cluster-name {name}"
             )));
         }
         if let Some(id) = self.id.filter(|&id| id != myid) {

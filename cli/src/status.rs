@@ -235,7 +235,7 @@ pub(crate) fn troubles(status: &quorate::status::Status, names: &MemberNames) ->
     troubles
 }
 
-/// Returns the members to which the one with this `status` has no connection, each with its trouble.
+/// Returns the members to which the one with this `status` has no connection, with their troubles.
 pub(crate) fn silent_members(
     status: &quorate::status::Status,
 ) -> impl Iterator<Item = (NodeId, String)> {
@@ -249,3 +249,7 @@ const ELECTIONS_SHOWN: usize = 3;
 const SOLE_VOTER: &str =
     "none: the cluster depends on one voter, which may have the only copy of the latest writes";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The remedy for servers of `quorate serve` that cannot regain a quorum.
+pub(crate) const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, \
+    run `quorate backup --stale FILE` against a remaining server, stop all servers, move their \
+    stores away, run `quorate restore FILE --id N --data DIR` on one, and start them all";

@@ -107,11 +107,12 @@ pub enum MemberError {
         /// The present damage.
         cause: Box<MemberError>,
     },
-    /// The instance has stopped, but could not leave the cluster. It is a voter, and no other
-    /// instance took over its vote in time. Restart it, or start another instance at its address.
+    /// The instance has stopped, but could not leave the cluster. That had no quorum, or no other
+    /// instance took over this one's vote in time. Restart it, or start another at its address.
     #[error(
-        "failed to leave the cluster, because no other instance could replace this one as a voter. \
-         It remains a member that is down: start it again, or start another instance at its address"
+        "failed to leave the cluster, because it has no quorum, or no other instance could replace \
+         this one as a voter. It remains a member that is down: start it again, or start another \
+         instance at its address"
     )]
     StillNeeded,
     /// An address was given for a standalone member, or for a member of a test cluster. Remove the

@@ -42,7 +42,7 @@ pub(super) struct ObservedMembership<'a> {
     pub(super) founder_count: usize,
     /// Whether any later leader has the same list. One with another list could undo a demotion.
     pub(super) may_demote: bool,
-    /// Whether an operator has just changed the list, so that nobody expects an unlisted voter back.
+    /// Whether an operator has just changed the list, so that no unlisted voter is expected back.
     pub(super) is_moving: bool,
     /// Whether the cluster was restored from a backup, and does not serve until a majority of the
     /// founders vote. That keeps two restores of one backup from both serving.

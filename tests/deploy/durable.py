@@ -132,6 +132,9 @@ def operate(release):
     release.follow_note("set-voters")
     release.check("scale to five", voters=5)
 
+    # A learner that stops after the founders could not leave, and would exit with an error.
+    release.helm(5, "2", learners=0)
+    release.await_ready(5)
     release.helm(0, "2", learners=0)
     release.await_ready(0)
     release.helm(5, "2")

@@ -304,7 +304,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(self.objects(IMAGE)["NetworkPolicy"]["spec"]["policyTypes"], ["Ingress"])
 
     def test_extra_objects_are_templates(self) -> None:
-        settings = {"apiVersion": "v1", "kind": "Endpoints"}
+        settings = {"apiVersion": "v1", "kind": "ResourceQuota"}
         settings["metadata"] = {"name": "{{ .Release.Name }}-settings"}
         text = (
             "apiVersion: v1\nkind: Secret\nmetadata: {name: first}\n---\n"
@@ -312,7 +312,7 @@ class Chart(unittest.TestCase):
         )
         objects = self.objects(IMAGE | {"extraObjects": [settings, text]})
         names = [
-            objects[kind]["metadata"]["name"] for kind in ("Endpoints", "Secret", "LimitRange")
+            objects[kind]["metadata"]["name"] for kind in ("ResourceQuota", "Secret", "LimitRange")
         ]
         self.assertEqual(names, ["shop-settings", "first", "shop"])
 

@@ -67,7 +67,8 @@ class Kubernetes(unittest.TestCase):
         levels = [f"{label}/enforce=restricted", f"{label}/warn=restricted"]
         self.kubectl("label", "namespace", self.namespace, *levels)
         self.apply(self.render("persistence.learners=4"))
-        # This has a Service `orders` too, which stays headless.
+        # This has a Service `orders` too, which stays headless, and the other mode.
+        self.kubectl("delete", "configmap", "orders-mode")
         self.apply(DEPLOY / "anchored.yaml")
         until("three founders, four learners and three anchored", lambda: len(self.pods()) == 10)
         plain = self.plane.kubectl("-n", self.namespace, "run", "plain", "--image=orders:1")
@@ -87,6 +88,7 @@ class Kubernetes(unittest.TestCase):
         claims = f"/api/v1/namespaces/{self.namespace}/persistentvolumeclaims"
         volumes = self.plane.request("GET", claims)["items"]
         self.assertEqual(len(volumes), 3)
+        self.kubectl("delete", "statefulset", "orders", "--cascade=orphan")
         result = self.helm("--take-ownership", "--force-conflicts", f"--set={VALUES}")
         self.assertEqual(result.returncode, 0, result.stderr)
         self.await_controller()
@@ -180,7 +182,7 @@ class Kubernetes(unittest.TestCase):
             self.interrupt(update)
             self.assertIn("2 of 3 pods are ready", self.update_fails())
             self.kubectl("rollout", "undo", "statefulset/orders")
-            self.update_succeeds("orders:1")
+            self.update_succeeds("orders:v1")
             self.assertEqual(self.terminated, ["orders-2", "orders-2"])
 
     def test_an_update_obeys_the_budget_and_needs_one(self) -> None:

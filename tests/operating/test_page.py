@@ -191,14 +191,14 @@ class Truth(BrowserTest):
     def test_a_frozen_follower_causes_no_election_and_a_dead_one_is_marked(self) -> None:
         name = self.member_with_role("voter")
         self.visit("cluster")
-        self.await_text("Elections")
-        elections = self.count("#elections li, #elections tbody tr")
+        self.await_text("Recent elections")
+        elections = self.count("#elections li")
         self.instances[name].send_signal(signal.SIGSTOP)
         time.sleep(15)
         self.instances[name].send_signal(signal.SIGCONT)
         until("all instances", self.is_settled)
         self.visit("cluster")
-        self.assertEqual(self.count("#elections li, #elections tbody tr"), elections)
+        self.assertEqual(self.count("#elections li"), elections)
         self.assertNotIn("the leader was lost", self.text("#elections"))
 
         self.instances[name].kill()

@@ -81,12 +81,11 @@ impl Load {
             progress::report_on_terminal(describe, || pass.read(&mut file, &lines))?;
             Ok::<_, Failure>(pass.totals)
         };
-        pass(false).map_err(|it| it.reworded(|why| format!("{why}. Nothing was written")))?;
+        pass(false)
+            .map_err(|failure| failure.reworded(|why| format!("{why}. Nothing was written")))?;
         let Totals { created, replaced, unchanged } = pass(true).map_err(|failure| {
             failure.reworded(|why| {
-                format!(
-                    "{why}. Earlier lines may have been loaded: repeat the command for the rest"
-                )
+                format!("{why}. Earlier lines may have been loaded, and a repetition skips them")
             })
         })?;
         let result = json!({ "created": created, "replaced": replaced, "unchanged": unchanged });
@@ -137,7 +136,7 @@ impl Pass<'_> {
             for line in lines.map_err(|why| self.command.failure_at(number, why))? {
                 // A line can take two operations, and its ACL counts like its data.
                 let bytes = text.len() + line.record.path.as_str().len();
-                let is_full = 2 * (batch.len() + 1) > self.limits.txn_ops_max
+                let is_full = 2 * (batch.len() + 1) > self.limits.txn_ops_max.min(BATCH_OPS_MAX)
                     || batch_bytes + bytes > self.limits.payload_bytes_max / 2;
                 if is_full {
                     self.load(&batch)?;
@@ -165,6 +164,10 @@ impl Pass<'_> {
         if record.data.len() > bytes_max {
             let bytes = record.data.len();
             return Err(format!("the value has {bytes} bytes; the cluster's limit is {bytes_max}"));
+        }
+        let depth = path.as_str().matches('/').count();
+        if depth > Path::DEPTH_MAX {
+            return Err(format!("the path has {depth} levels; the limit is {}", Path::DEPTH_MAX));
         }
         if is_of_cluster(path) {
             return Err(format!("{path} belongs to the cluster itself: remove the line"));
@@ -215,7 +218,13 @@ impl Pass<'_> {
         Err(match error.op() {
             Some(OpError::InTxn { index, cause }) => {
                 let number = usize::try_from(*index).ok().and_then(|index| numbers.get(index));
-                self.command.failure_at(*number.unwrap_or(&numbers[0]), cause)
+                let remedy = match **cause {
+                    OpError::NoAuth { .. } => {
+                        "; the ACLs in the file apply too, so load it as a superuser"
+                    }
+                    _ => "",
+                };
+                self.command.failure_at(*number.unwrap_or(&numbers[0]), format!("{cause}{remedy}"))
             }
             _ => error.into(),
         })
@@ -272,3 +281,6 @@ impl Pass<'_> {
 
 /// The room in a line for all but the value.
 const LINE_EXTRA_BYTES: u64 = 1 << 20;
+/// The operations of one batch, and so its reads in flight. A member limits those for all clients
+/// together.
+const BATCH_OPS_MAX: usize = 2_048;

@@ -135,7 +135,7 @@ impl Output<'_> {
     }
 }
 
-/// Returns whether the znode describes the cluster or its sessions, and so means nothing in another.
+/// Returns whether the znode describes the cluster or its sessions, and means nothing in another.
 fn is_of_cluster(path: &Path) -> bool {
     let is_within = |root| {
         let rest = path.as_str().strip_prefix(root);

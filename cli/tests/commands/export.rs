@@ -88,6 +88,7 @@ fn a_bad_line_is_reported_before_anything_is_written() {
         (line("/a/b/7"), "listed twice"),
         (line("/a"), "after one of its descendants"),
         (line("/zookeeper/config"), "belongs to the cluster"),
+        (line(&"/d".repeat(1_025)), "1025 levels"),
         (huge, "the cluster's limit is"),
     ] {
         fs::write(server.path("lines"), format!("{good}{bad}")).unwrap();

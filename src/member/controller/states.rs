@@ -183,7 +183,9 @@ impl Controller {
             }
             Lifecycle::Discovering(_) => {
                 match self.discovery(now).decide() {
-                    Decision::Wait(reason) => return self.waits_for_stranger().or(Some(reason)),
+                    Decision::Wait(reason) => {
+                        return self.waits_for_stranger().or(Some(self.with_listener_hint(reason)));
+                    }
                     Decision::Bootstrap(id, approval) => {
                         actions.push(Action::Bootstrap(id, approval))
                     }

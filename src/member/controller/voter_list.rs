@@ -20,8 +20,10 @@ use crate::{
 
 /// The reason why the leader does not accept a list of voters now.
 enum Objection {
-    /// A new member runs, and has yet to join or to catch up.
+    /// A new member is connected, and has yet to catch up.
     CatchingUp,
+    /// A new instance runs at this address, but is no member that the leader is connected to.
+    Joining(String),
     /// The list is refused for this reason, if that outlasts the probes.
     Fault(String),
 }
@@ -132,6 +134,14 @@ impl Controller {
                     Err(Objection::Fault(why)) if now >= seen_at + PROBES_MAX => {
                         VoterChange::Refused { addresses: addresses.clone(), why }
                     }
+                    Err(Objection::Joining(address)) if now >= seen_at + JOINING_MAX => {
+                        let why = format!(
+                            "the instance at {address} has not joined: give it a running member in \
+                             `founders` or `seeds`, and check its `advertise`. Its own health has \
+                             the cause"
+                        );
+                        VoterChange::Refused { addresses: addresses.clone(), why }
+                    }
                     Err(_) => return None,
                 };
                 Some(list.next(change))
@@ -158,7 +168,7 @@ impl Controller {
             return Ok(());
         }
         let is_probed =
-            |address| self.peers.result(address).is_some_and(|it| it.sent_at >= seen_at);
+            |address| self.peers.result(address).is_some_and(|probe| probe.sent_at >= seen_at);
         if let Some(address) = addresses.iter().find(|address| !is_probed(address.as_str())) {
             return Err(self.no_member_at(address));
         }
@@ -177,7 +187,7 @@ impl Controller {
 
         let mut down = Vec::new();
         for address in addresses {
-            let mut members = cluster.members.iter().filter(|it| it.claim == Some(address));
+            let mut members = cluster.members.iter().filter(|member| member.claim == Some(address));
             if members.clone().any(|member| member.is_synced && !member.leaves) {
                 continue;
             }
@@ -189,7 +199,15 @@ impl Controller {
             if members.any(|member| member.is_voter) {
                 down.push(address.as_str());
             } else if is_arriving {
-                return Err(Objection::CatchingUp);
+                let id = self.peers.responder(address).and_then(|peer| peer.id);
+                let is_connected = id.is_some_and(|id| {
+                    status.members.contains_key(&id)
+                        && status.peers.get(&id).is_some_and(|peer| peer.connected)
+                });
+                return Err(match is_connected {
+                    true => Objection::CatchingUp,
+                    false => Objection::Joining(address.clone()),
+                });
             } else {
                 return Err(self.no_member_at(address));
             }
@@ -250,3 +268,5 @@ impl Controller {
 /// The time for which the leader probes the requested addresses before it refuses them. It allows
 /// for a probe that is in flight, and for the next one.
 const PROBES_MAX: Duration = Duration::from_secs(5);
+/// The time for which the leader waits for a new instance to join before it refuses the request.
+const JOINING_MAX: Duration = Duration::from_secs(20);

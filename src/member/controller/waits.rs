@@ -44,6 +44,21 @@ impl Controller {
         }
     }
 
+    /// Adds a hint to the `reason` of a wait for the bootstrap, if a silent founder may be this
+    /// instance, which does not listen at its address.
+    pub(super) fn with_listener_hint(&self, reason: String) -> String {
+        let listen = self.settings.listen;
+        let port = format!(":{}", listen.port());
+        let founders = self.settings.founders.iter();
+        let mut silent = founders.filter(|address| self.peers.responder(address).is_none());
+        let hint = silent.find_map(|address| {
+            let remedy =
+                announcement::remedy(address, listen).filter(|_remedy| address.ends_with(&port))?;
+            Some(format!(". If {address} is this instance, {remedy}"))
+        });
+        reason + hint.as_deref().unwrap_or_default()
+    }
+
     /// Returns whether the leader has added this instance, and has no connection to it.
     fn is_unreachable_for_leader(&self) -> bool {
         let members = self.peers.introductions().filter(|peer| self.is_of_own_cluster(peer));
@@ -102,7 +117,9 @@ impl Controller {
     /// Returns a member of this instance's cluster, unless one of them serves.
     fn leaderless_member(&self, now: Duration) -> Option<&Introduction> {
         let members = || {
-            self.peers.recent(InstanceStage::Member, now).filter(|it| self.is_of_own_cluster(it))
+            self.peers
+                .recent(InstanceStage::Member, now)
+                .filter(|peer| self.is_of_own_cluster(peer))
         };
         if members().any(|member| member.is_serving) { None } else { members().next() }
     }

@@ -147,7 +147,8 @@ impl CandidateAddresses {
     /// Returns whether each address that has answered its last dial has refused the credentials,
     /// and there is one.
     pub(super) fn refuse_credentials(&self) -> bool {
-        let failures = || self.0.values().map(|it| it.failure.as_ref().map(|(kind, _)| *kind));
+        let failures =
+            || self.0.values().map(|candidate| candidate.failure.as_ref().map(|(kind, _)| *kind));
         failures().any(|kind| kind == Some(DialFailure::Unauthenticated))
             && failures().all(|kind| {
                 matches!(kind, Some(DialFailure::Unauthenticated | DialFailure::Unreachable))

@@ -45,6 +45,8 @@ pub(crate) struct Dialer {
     failed_dials: usize,
     /// Whether a member has ever accepted this client.
     was_accepted: bool,
+    /// Whether to dial only the given addresses.
+    is_pinned: bool,
     /// The time that the last successful dial took.
     dial_time: Duration,
     /// Whether the last member declined the client before the search had ended, as in an election.
@@ -102,10 +104,17 @@ impl Dialer {
             dialing_since: None,
             failed_dials: 0,
             was_accepted: false,
+            is_pinned: false,
             dial_time: Duration::ZERO,
             was_declined_at_once: false,
             pause: None,
         }
+    }
+
+    /// Sets whether to ignore the addresses that members report.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn pinned(self, is_pinned: bool) -> Self {
+        Self { is_pinned, ..self }
     }
 
     pub(crate) fn set_logger(&mut self, logger: Logger) {
@@ -254,7 +263,9 @@ impl Dialer {
     /// accept its member.
     fn sync_with_link(&mut self, link: &mut Link, now: Duration) {
         if let Some(reported) = link.take_addresses() {
-            self.candidates.learn(reported);
+            if !self.is_pinned {
+                self.candidates.learn(reported);
+            }
         }
         // With only one address, the link waits longer before it leaves a silent member.
         link.set_has_choice(self.candidates.len() > 1);

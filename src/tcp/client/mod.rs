@@ -42,6 +42,7 @@ pub struct Connect {
     login: Option<(String, Password)>,
     /// Whether a backup may come from a member without a leader.
     stale_images: bool,
+    is_pinned: bool,
     link: LinkOptions,
     options: TcpOptions,
 }
@@ -78,7 +79,15 @@ impl Client {
         let addresses = addresses.into_iter().map(|address| address.to_string()).collect();
         let options = TcpOptions::default();
         let link = LinkOptions::DEFAULT;
-        Connect { addresses, cluster: None, login: None, stale_images: false, link, options }
+        Connect {
+            addresses,
+            cluster: None,
+            login: None,
+            stale_images: false,
+            is_pinned: false,
+            link,
+            options,
+        }
     }
 }
 
@@ -135,6 +144,11 @@ impl Connect {
         self
     }
 
+    /// Keeps the client from moving to members at other addresses than the given ones.
+    pub(crate) fn pinned(self) -> Self {
+        Self { is_pinned: true, ..self }
+    }
+
     /// Sets the time after which a request fails, including the wait for a connection. It is
     /// clamped to between 100 ms and an hour. Default: 10 s.
     ///
@@ -189,7 +203,8 @@ impl Connect {
 
         let event_loop = EventLoop::new().map_err(thread_error)?;
         client.signal().set_event_loop(event_loop.handle());
-        let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_fraction);
+        let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_fraction)
+            .pinned(self.is_pinned);
         // The sockets need the `Registration`, their handle to the event loop, which only `make`
         // receives. `made` carries them out of that closure.
         let mut made = None;

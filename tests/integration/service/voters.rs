@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use fixtures::cluster::patient;
-use quorate::{Client, Error, Member, error::SubmitError, member::Builder, tcp::ClusterSecret};
+use quorate::{
+    Client, Consistency::Linearizable, Error, Member, error::SubmitError, member::Builder,
+    tcp::ClusterSecret,
+};
 use testkit::{ports, wait};
 
 fn addresses<const N: usize>() -> [String; N] {
@@ -143,4 +146,38 @@ fn a_wrong_secret_fails_before_the_timeout() {
         matches!(result, Some(Err(Error::Submit(SubmitError::NotAuthenticated { .. })))),
         "{result:?}"
     );
+}
+
+#[test]
+fn a_pinned_client_does_not_move_to_another_member() {
+    let data = tempfile::tempdir().unwrap();
+    let all @ [a, b, c] = &addresses();
+    let [first, second, third] = [a, b, c].map(|address| start(data.path(), address, all));
+    let connect = Client::connect([a]).request_timeout(Duration::from_secs(1));
+    let pinned = quorate::internal::pinned(connect).start().unwrap();
+    second.ready().wait().unwrap();
+    wait::until_ok("a read", || pinned.exists(&"/".parse().unwrap(), Linearizable).wait());
+    drop(first);
+    third.get("/").wait().unwrap();
+    assert!(pinned.status().wait().is_err());
+}
+
+#[test]
+fn a_newcomer_that_cannot_join_is_refused_with_the_remedy() {
+    let data = tempfile::tempdir().unwrap();
+    let [a, b, c] = &addresses();
+    let first = start(data.path(), a, std::slice::from_ref(a));
+    first.ready().wait().unwrap();
+    let _second = builder(data.path(), b, &[b.clone(), c.clone()]).start().unwrap();
+    let why = refusal(first.client(), &[b]);
+    assert!(why.contains("has not joined"), "{why}");
+}
+
+#[test]
+fn a_founder_that_listens_in_the_other_address_family_says_so() {
+    let data = tempfile::tempdir().unwrap();
+    let [a, b] = &addresses();
+    let founders = [a.replace("127.0.0.1", "[::1]"), b.clone()];
+    let member = start(data.path(), a, &founders);
+    wait::until("the hint", || member.waiting().is_some_and(|why| why.contains("listen on [::]")));
 }

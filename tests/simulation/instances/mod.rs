@@ -4,8 +4,8 @@
 //! Machines are given by their positions (`at`): first the founders, then the permanent learners,
 //! then the temporary learners that come and go. `run.rs` has the random runs and the basic faults.
 //! `scenarios.rs`, `operator.rs`, `returns.rs`, `stops.rs` and `voters.rs` have the scenarios,
-//! during which `checks.rs` and `progress.rs` check every step. `deployments.rs` and `neighbors.rs` enumerate
-//! small deployments instead.
+//! during which `checks.rs` and `progress.rs` check every step. `deployments.rs` and
+//! `neighbors.rs` enumerate small deployments instead.
 
 #[cfg(test)]
 mod at_rest;

@@ -62,7 +62,7 @@ impl Run {
         if self.world.founders() != 3 {
             return self.return_to_a_new_leader();
         }
-        // The learners 3 and 4 return with empty disks, and so with new ids, which machine 2 misses.
+        // The learners 3 and 4 return with empty disks and new ids, which machine 2 misses.
         for at in 2..5 {
             self.shut_down(at);
         }

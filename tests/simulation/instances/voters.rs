@@ -103,7 +103,7 @@ impl Run {
         self.set_voters(0..founders)
     }
 
-    /// A restored cluster gives the votes to its founders, whatever the backup's cluster has listed.
+    /// A restored cluster gives the votes to its founders, whatever the backup has listed.
     pub(super) fn restore_after_a_change_of_voters(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         self.set_voters((0..=founders).filter(|at| *at != 1))?;

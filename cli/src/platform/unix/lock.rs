@@ -24,7 +24,7 @@ use clap::{Args, ValueHint, value_parser};
 use quorate::{
     Consistency, Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
-    error::RequestError,
+    error::{RequestError, SubmitError},
     internal::operating::{FailedJob, LastFailure},
     service::Term,
 };
@@ -178,6 +178,11 @@ impl Lead {
         self.run.warn_of_short_ttl();
         // This checks `--name`. In the loop, its error would be retried for ever.
         self.run.service(client.clone())?;
+        // So would wrong credentials. A cluster that is down is waited for.
+        let status = client.status().wait_timeout(CREDENTIALS_TIMEOUT);
+        if let Some(Err(error @ Error::Submit(SubmitError::NotAuthenticated { .. }))) = status {
+            return Err(error.into());
+        }
         let mut last_reason = String::new();
         let mut failures = Failures::default();
         while !signals.is_stopping() {
@@ -538,3 +543,5 @@ const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time for which `lead` waits for a member's verdict on its credentials before it goes on.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@ use quorate::status::{DiskFault, Ended, Status, Waiting};
 
 use super::{Options, existing::ZooKeeperData, numbered::Stop};
 use crate::console;
+use crate::status::LOST_QUORUM;
 
 /// Prints the reason for a wait whenever it changes.
 pub(super) struct WaitReporter<'a> {
@@ -124,7 +125,4 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
     }
 }
 
-const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, run \
-    `quorate backup FILE` against a remaining server, stop all servers, move their stores away, \
-    run `quorate restore FILE --id N --data DIR` on one, and start them all";
 const QUIET_START: Duration = Duration::from_secs(1);

@@ -136,11 +136,15 @@ fn a_release_during_a_long_partition_times_out_and_leaves_no_znode() {
         calls.into_iter().for_each(|call| cluster.node(1).release(call));
         cluster.run(25 * SECOND);
         cluster.cut_off.clear();
-        for call in &calls[..2] {
-            assert!(cluster.has_event(*call) && cluster.failure(*call).outcome_unknown());
+        assert!(calls.iter().all(|call| cluster.has_event(*call)));
+        assert!(cluster.failure(calls[0]).outcome_unknown());
+        // A write that has waited behind that of the lock is withdrawn.
+        for call in &calls[1..] {
+            match cluster.event(*call) {
+                Event::Failed { error, .. } => assert!(error.outcome_unknown()),
+                event => assert_eq!(event, Event::Released { call: *call }),
+            }
         }
-        // The lease has no znodes, and expires by itself if it was granted.
-        assert!(matches!(cluster.events.pop(), Some((_, Event::Released { .. }))));
         cluster.run(5 * SECOND);
         assert_eq!((cluster.children("/lock"), &cluster.events[..]), (0, &[][..]));
     }
