@@ -70,7 +70,7 @@ impl Secured {
         cluster.start_instance("orders", "web-2");
         // The commands of the table read and write this znode.
         cluster.instances[1].put("/orders/mode", "off").wait().expect("it is open");
-        let line = r#"{"path":"/orders/loaded","data":"1"}"#;
+        let line = r#"{"path":"/orders/loaded","data":{"text":"1"}}"#;
         fs::write(cluster.folder.path().join("orders.jsonl"), line).expect("written");
 
         // Run the first shell block of the guide, with the program under test on the `PATH`.

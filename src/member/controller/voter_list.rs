@@ -204,9 +204,10 @@ impl Controller {
                     status.members.contains_key(&id)
                         && status.peers.get(&id).is_some_and(|peer| peer.connected)
                 });
-                return Err(match is_connected {
-                    true => Objection::CatchingUp,
-                    false => Objection::Joining(address.clone()),
+                return Err(if is_connected {
+                    Objection::CatchingUp
+                } else {
+                    Objection::Joining(address.clone())
                 });
             } else {
                 return Err(self.no_member_at(address));

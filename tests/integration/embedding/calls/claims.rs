@@ -137,12 +137,11 @@ fn a_release_during_a_long_partition_times_out_and_leaves_no_znode() {
         cluster.run(25 * SECOND);
         cluster.cut_off.clear();
         assert!(calls.iter().all(|call| cluster.has_event(*call)));
-        assert!(cluster.failure(calls[0]).outcome_unknown());
-        // A write that has waited behind that of the lock is withdrawn.
-        for call in &calls[1..] {
-            match cluster.event(*call) {
+        for call in calls {
+            match cluster.event(call) {
                 Event::Failed { error, .. } => assert!(error.outcome_unknown()),
-                event => assert_eq!(event, Event::Released { call: *call }),
+                // Only a claim whose write was never sent can be released without a quorum.
+                event => assert_eq!((event, steps_before_release), (Event::Released { call }, 0)),
             }
         }
         cluster.run(5 * SECOND);
