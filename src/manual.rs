@@ -111,6 +111,8 @@ pub mod clients {}
 #[doc = link_script!()]
 pub mod embedding {}
 
+// Its examples have typed values.
+#[cfg(any(not(doctest), feature = "serde"))]
 #[doc = include_str!("../docs/own-store.md")]
 #[doc = link_script!()]
 pub mod own_store {}

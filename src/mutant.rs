@@ -205,6 +205,9 @@ mutants! {
     BarrierOpensEarly, "barrier-opens-early", "recipes", "a barrier opens for one participant less";
     MovesUnderJob, "moves-under-job", "recipes", "a partition is released when its notice begins";
     UpdateUnguarded, "update-unguarded", "recipes", "an update ignores a concurrent write";
+    AbsenceUnchecked, "absence-unchecked", "recipes", "a transaction ignores a znode's creation";
+    ListUnchecked, "list-unchecked", "recipes", "a transaction ignores a new child";
+    ReadsLatest, "reads-latest", "recipes", "each read of a transaction sees the latest tree";
     BlocksOverlap, "blocks-overlap", "recipes", "a block of ids includes the first id of the next";
     RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
     RepeatsAfterRestore, "repeats-after-restore", "recipes", "a schedule trusts a restored record";

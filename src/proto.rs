@@ -1890,6 +1890,10 @@ pub struct ScanAsk {
     /// Since release 0.10. Each child that has data also has its ACL.
     #[prost(bool, tag = "3")]
     pub with_acl: bool,
+    /// Since release 0.10. The page has one child without a name, which is the listed znode itself.
+    /// It has neither stat nor data if that is absent.
+    #[prost(bool, tag = "4")]
+    pub selects_itself: bool,
 }
 /// The state that all pages of a scan are read from.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

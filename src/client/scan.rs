@@ -23,7 +23,7 @@ use crate::{
     },
     id::{Lineage, Zxid},
     namespace::ScanPage,
-    op::{Child, List},
+    op::{Child, List, Stat},
     request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
 };
 
@@ -87,16 +87,18 @@ impl Scan {
         list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
-        let (read, decode) = Self::first_page(client, caller, list, consistency);
+        let (read, decode) = Self::first_page(client, caller, list, consistency, None);
         client.request(decode, |reply| Call::Read { read, reply })
     }
 
     /// Returns the read of the first page, and the function that makes the scan from its output.
+    /// Without a `snapshot`, the member takes a new one.
     pub(crate) fn first_page(
         client: &Client,
         caller: Caller,
         mut list: List,
         consistency: Consistency,
+        snapshot: Option<(Lineage, Zxid)>,
     ) -> (Read, impl Decode<Output, Self> + use<>) {
         // `scan_limit` bounds the whole scan, where `u32::MAX` stands for no limit. `limit` is the
         // requested size of a page, and `limit_in_force` the size that the member uses.
@@ -108,7 +110,7 @@ impl Scan {
             list.limit = list.scan_limit.max(1);
         }
 
-        let op = ReadOp::Scan { list: Box::new(list.clone()), snapshot: None };
+        let op = ReadOp::Scan { list: Box::new(list.clone()), snapshot };
         let read = Read { caller: caller.clone(), op, consistency };
         let handle = client.clone();
         let decode = move |output| {
@@ -156,6 +158,11 @@ impl Scan {
     /// Returns the number of children within the bounds, if [`List::with_count`] requested it.
     pub fn total(&self) -> Option<u64> {
         self.total
+    }
+
+    /// Returns the stat of the listed znode, or the default if it is absent or the scan has ended.
+    pub(crate) fn parent_stat(&self) -> Stat {
+        self.page.as_ref().map(|page| page.head.stat).unwrap_or_default()
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Child, Error>>> {

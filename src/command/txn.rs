@@ -293,6 +293,7 @@ pub(crate) fn list_from_proto(proto: proto::ListRecord) -> Result<List, CommandE
         is_recursive: proto.recursive,
         with_count: proto.with_count,
         with_acl: false,
+        selects_itself: false,
         // Only the client enforces this limit, so it is not encoded.
         scan_limit: u32::MAX,
     })

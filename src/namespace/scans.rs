@@ -19,6 +19,7 @@ use crate::{
         protos::put_child, znode::Value,
     },
     op::{Acl, Identities, List, OpError, Page, Rights, Stat},
+    path::Path,
 };
 
 /// The snapshots of the scans that are in progress.
@@ -89,6 +90,10 @@ impl Scans {
         if lineage != namespace.lineage() {
             return Err(OpError::ScanExpired { zxid });
         }
+        if reader.list.selects_itself {
+            let page = self.read_znode(namespace, who, &reader.list.path, zxid)?;
+            return Ok(Some((page, (lineage, zxid))));
+        }
         reader.snapshot = Some((lineage, zxid));
         // The snapshot is missing if the scan is new, has come from another member, or has paused
         // for too long. It is then rebuilt from the history.
@@ -120,6 +125,52 @@ impl Scans {
             self.evict();
         }
         Ok(reader.end_part(head?).map(|page| (page, (lineage, zxid))))
+    }
+
+    /// Returns the page of [`List::of_znode`]. It needs no snapshot, so that the reads of a
+    /// transaction leave nothing behind.
+    fn read_znode(
+        &mut self,
+        namespace: &Namespace,
+        who: &Identities,
+        path: &Path,
+        zxid: Zxid,
+    ) -> Result<ScanPage, OpError> {
+        let tree = &namespace.state.tree;
+        let current = tree.get(path.as_str());
+        let is_unchanged = match current {
+            Some(znode) => znode.mzxid <= zxid,
+            // The nearest ancestor has had no other children since then.
+            None => {
+                let ancestor = path.upward().find_map(|ancestor| tree.get(ancestor));
+                ancestor.is_some_and(|znode| znode.listing().pzxid <= zxid)
+            }
+        };
+        let mut found = current.map(|znode| (&**znode, znode.stat()));
+        if !is_unchanged {
+            if zxid < namespace.history_floor() {
+                return Err(OpError::ScanExpired { zxid });
+            }
+            // The history is walked backwards, so the earliest change decides.
+            for change in namespace.state.history.back_to(zxid) {
+                self.read_bytes += COMPARED_BYTES;
+                if change.kind.is_some() && change.path == *path {
+                    let stat = |value: &Value| value.stat(change.listing, change.children);
+                    found = change.before.as_ref().map(|value| (value, stat(value)));
+                }
+            }
+        }
+
+        let (value, stat) = found.unzip();
+        let mut values = current.map(|znode| &**znode).into_iter().chain(value);
+        if values.any(|value| !value.is_readable_by(who)) {
+            return Err(OpError::NoAuth { path: path.clone(), right: Rights::READ });
+        }
+        let mut child = Vec::new();
+        put_child("", stat.as_ref(), value.map(Value::data), None, &mut child);
+        self.read_bytes += child.len();
+        let head = Page { children: Vec::new(), resume: None, stat: Stat::default(), count: None };
+        Ok(ScanPage::new(head, child.into()))
     }
 
     /// Records that a scan of the snapshot at `zxid` ends before its last page.
@@ -364,6 +415,8 @@ const LATER_PAUSE: Duration = Duration::from_secs(10);
 const UNDONE_MAX: usize = 10_000;
 /// The size of a page that takes about as long as undoing one change.
 pub(super) const UNDONE_BYTES: usize = 256;
+/// The size of a page that takes as long to read as comparing the path of one change.
+const COMPARED_BYTES: usize = 8;
 /// The approximate size of the parts of the table and the name sets that one change copies.
 const COPIED_BYTES: u64 = 2 << 10;
 /// The approximate size of the table and the name sets, per znode.

@@ -48,6 +48,8 @@ pub struct List {
     pub(crate) with_count: bool,
     /// Whether each child with data has its ACL too. Only a scan heeds this.
     pub(crate) with_acl: bool,
+    /// See [`of_znode`](Self::of_znode).
+    pub(crate) selects_itself: bool,
     /// The most znodes that a scan yields, or `u32::MAX` for all. Only the client uses it, so it is
     /// not sent.
     pub(crate) scan_limit: u32,
@@ -109,8 +111,17 @@ impl List {
             is_recursive: false,
             with_count: false,
             with_acl: false,
+            selects_itself: false,
             scan_limit: u32::MAX,
         }
+    }
+
+    /// Creates a scan that reads the znode at `path` itself from a snapshot. It yields one child,
+    /// which has neither stat nor data if the znode is absent.
+    #[cfg(any(test, feature = "driver"))]
+    pub(crate) fn of_znode(path: Path) -> Self {
+        // No name has this prefix, so a member of 0.9, which ignores the flag, yields nothing.
+        Self { selects_itself: true, ..Self::of(path).prefix("/").limit(1).with_data() }
     }
 
     /// Lists only names that sort after `name`. Pass [`Page::resume`] to get the next page.

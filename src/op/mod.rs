@@ -41,7 +41,7 @@ pub use self::{
 pub(crate) use self::{
     list::NameRange,
     range::NameBounds,
-    txn::{Step, TxnBody},
+    txn::{FencePosition, Step, TxnBody},
 };
 pub(crate) use event_list::{EventList, SharedEvents};
 

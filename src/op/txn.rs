@@ -194,6 +194,17 @@ pub(crate) enum TxnBody {
     Many { then: Vec<Step>, otherwise: Option<Vec<Step>> },
 }
 
+/// The place that [`Txn::fenced`] has given to a fence.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum FencePosition {
+    /// It is the last guard, and does not show in the outcome.
+    #[default]
+    Guard,
+    FirstOp,
+    /// It has made a transaction of one operation into one of two.
+    BeforeSingleOp,
+}
+
 /// An operation, with the flags that the public API lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
@@ -281,18 +292,27 @@ impl Txn {
     }
 
     /// Makes the transaction fail unless `fence`, the guard on a lock's fencing token, is
-    /// satisfied, whichever branch is taken. The returned flag is `true` if this adds a result at
-    /// the start of the outcome, which the caller must remove.
-    pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
-        match &mut self.body {
-            TxnBody::Many { then, otherwise: Some(otherwise) } => {
-                // A failed guard would only select the other branch, so check in both.
-                then.insert(0, Op::Check(fence.clone()).into());
-                otherwise.insert(0, Op::Check(fence).into());
-                (self, true)
+    /// satisfied, whichever branch is taken. The caller must remove the fence from the result.
+    pub(crate) fn fenced(mut self, fence: Guard) -> (Self, FencePosition) {
+        let has_room = self.guards.len() < Self::GUARDS_MAX;
+        let position = match &mut self.body {
+            TxnBody::One(_) | TxnBody::Many { otherwise: None, .. } if has_room => {
+                return (self.guard(fence), FencePosition::Guard);
             }
-            _ => (self.guard(fence), false),
-        }
+            // A failed guard would only select the other branch, so check in both.
+            TxnBody::Many { then, otherwise } => {
+                for branch in otherwise.iter_mut().chain([then]) {
+                    branch.insert(0, Op::Check(fence.clone()).into());
+                }
+                FencePosition::FirstOp
+            }
+            TxnBody::One(step) => {
+                let then = vec![Op::Check(fence).into(), step.clone()];
+                self.body = TxnBody::Many { then, otherwise: None };
+                FencePosition::BeforeSingleOp
+            }
+        };
+        (self, position)
     }
 
     /// Returns the guards in the order in which they are checked.

@@ -26,6 +26,7 @@ use self::reader::Reader;
 use super::{
     Registration, Service,
     hidden::CheckedZnode,
+    registration::Place,
     snapshots::{Snapshots, Znodes},
     with_path,
 };
@@ -172,7 +173,37 @@ impl Service {
         parent: impl AsRef<str>,
         data: impl Into<Bytes>,
     ) -> Completion<Registration> {
-        with_path(parent, |parent| Registration::create(&self.inner, parent, data.into()))
+        with_path(parent, |parent| {
+            Registration::create(&self.inner, Place::Below(parent), data.into())
+        })
+    }
+
+    /// Like [`register`](Self::register), but the znode has exactly this `path`, such as
+    /// `/nodes/n1`, which only one instance can have at a time.
+    ///
+    /// If the znode is lost and someone else takes the path, the registration is `Suspended`, and
+    /// returns within 30 s after the path is free again. It never changes the other's znode. To
+    /// write only while this instance has the name, use
+    /// [`Transaction::require`](super::Transaction::require).
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NameTaken`] if there is a znode at `path`. After a crash, that of the
+    /// earlier process stays until its session expires, so a restarted one should retry for a TTL.
+    /// Also fails as `register` does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let here = service.register_as("/nodes/n1", "10.0.0.1:8080").await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "register_named")]
+    pub fn register_as(
+        &self,
+        path: impl AsRef<str>,
+        data: impl Into<Bytes>,
+    ) -> Completion<Registration> {
+        with_path(path, |path| Registration::create(&self.inner, Place::At(path), data.into()))
     }
 
     /// Follows the data of the [registrations](Self::register) below `parent`, oldest session
@@ -294,7 +325,9 @@ impl<T> Followed<T> {
     /// - The copy [is being loaded again](Error::Behind), or [cannot be](Error::ChangesTooFast).
     /// - The member has no room for its watch, or has stopped.
     ///
-    /// After `None`, `latest` has the writes that were acknowledged before this call.
+    /// After `None`, `latest` has the writes that were acknowledged through the same member or
+    /// remote client before this call. Once that has been granted a lock or a leadership, `latest`
+    /// also has the writes of the previous holder.
     ///
     /// A denial that exists at the start is reported from the first value on, and a later one as
     /// promptly as a change of the data. It does not complete [`changed`](Self::changed).

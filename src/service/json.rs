@@ -4,14 +4,20 @@
 //! so must not run on the host. A task there only queues the raw values in [`Unread`], and the
 //! reader decodes them.
 
-use std::{collections::VecDeque, fmt, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt, mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Followed, Operation, Registration, Service, Term, parse_path, with_path, writer::Writer,
+    Followed, Operation, Registration, Service, Term, Transaction, parse_path, with_path,
+    writer::Writer,
 };
 use crate::{
     client::{Client, Completion, Error, state::followed::Scope},
@@ -157,6 +163,19 @@ impl Service {
         with_path(parent, |parent| with_json(&parent, value, |data| self.register(&parent, data)))
     }
 
+    /// Like [`register_as`](Self::register_as), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`register_as`](Self::register_as) does.
+    pub fn register_as_json<T: Serialize + ?Sized>(
+        &self,
+        path: impl AsRef<str>,
+        value: &T,
+    ) -> Completion<Registration> {
+        with_path(path, |path| with_json(&path, value, |data| self.register_as(&path, data)))
+    }
+
     /// Like [`living`](Self::living), for values that are stored as JSON. A registration that does
     /// not decode appears as an [`Error::Decode`], and does not hide the others.
     ///
@@ -206,6 +225,59 @@ impl Term {
     }
 }
 
+/// # Typed values
+///
+/// A znode without data, such as the parent of another one, counts as absent. A value that does not
+/// decode fails its read with [`Error::Decode`].
+impl Transaction {
+    /// Like [`get`](Self::get), for a value that is stored as JSON.
+    pub fn get_json<T: DeserializeOwned>(
+        &self,
+        path: impl AsRef<str>,
+    ) -> Operation<'static, Option<T>> {
+        let path = parse_path(path);
+        let transaction = self.clone();
+        Operation::new(self.client(), async move {
+            let path = path?;
+            decode_optional(&path, transaction.value(&path).await?)
+        })
+    }
+
+    /// Like [`list`](Self::list), for values that are stored as JSON.
+    pub fn list_json<T: DeserializeOwned>(
+        &self,
+        path: impl AsRef<str>,
+    ) -> Operation<'static, BTreeMap<String, T>> {
+        let path = parse_path(path);
+        let transaction = self.clone();
+        Operation::new(self.client(), async move {
+            let parent = path?;
+            let children = transaction.children(&parent).await?;
+            let mut values = BTreeMap::new();
+            for (name, data) in children {
+                if let Some(value) = decode_optional(&parent.join(&name)?, Some(data))? {
+                    values.insert(name, value);
+                }
+            }
+            Ok(values)
+        })
+    }
+
+    /// Like [`put`](Self::put), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`put`](Self::put) does.
+    pub fn put_json<T: Serialize + ?Sized>(
+        &self,
+        path: impl AsRef<str>,
+        value: &T,
+    ) -> Result<(), Error> {
+        let path = parse_path(path)?;
+        self.put(&path, encode(&path, value)?)
+    }
+}
+
 impl Writer {
     fn update_json<'a, T: Serialize + DeserializeOwned + Send + 'a>(
         self,
@@ -233,7 +305,7 @@ impl Registration {
     ///
     /// Fails with [`Error::Encode`], or as [`update`](Self::update) does.
     pub fn update_json<T: Serialize + ?Sized>(&self, value: &T) -> Completion<()> {
-        with_json(self.parent(), value, |data| self.update(data))
+        with_json(self.path(), value, |data| self.update(data))
     }
 }
 
@@ -396,7 +468,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
 }
 
 /// Logs a value that does not decode, which a caller of `latest` would not notice.
-fn warn_of_decode_error(client: &Client, error: &Error) {
+pub(super) fn warn_of_decode_error(client: &Client, error: &Error) {
     slog::warn!(client.shared().logger(), "a followed value does not decode, and is ignored: \
         correct it"; "why" => %error.to_string().escape_debug());
 }
@@ -447,7 +519,7 @@ fn decode<T: DeserializeOwned>(path: &Path, data: &[u8]) -> Result<T, Error> {
         .map_err(|error| Error::Decode { path: path.clone(), why: error.to_string() })
 }
 
-fn decode_optional<T: DeserializeOwned>(
+pub(super) fn decode_optional<T: DeserializeOwned>(
     path: &Path,
     data: Option<Bytes>,
 ) -> Result<Option<T>, Error> {

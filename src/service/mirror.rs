@@ -49,7 +49,9 @@ use crate::{
 ///   [`error`](Self::error) says why. A remote client never moves to [an unrelated
 ///   cluster](crate::manual::clients#staying-in-one-cluster).
 /// - A batch reflects every write that was acknowledged through the same member or remote client
-///   before the call.
+///   before the call. Once that member or client has been granted a lock or a leadership, it also
+///   has the writes of the previous holder. To act on those, take the pending batch with a zero
+///   [timeout](Self::next_timeout): the copy is then complete, unless `error` says why not.
 ///
 /// The work for a change does not depend on the size of the subtree, and there is none at rest.
 /// Mirrors of the same path and identities share one watch, and each has its own copy.
@@ -210,7 +212,7 @@ impl Mirror {
         self.followed.host_error().or_else(|| self.reader.error(&self.followed.parts().0.path))
     }
 
-    fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch, Error>> {
+    pub(super) fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Batch, Error>> {
         let cell = Arc::clone(self.followed.parts().0);
         // Subscribe before looking, or a change in between would be missed.
         self.subscription.set_waker(cx.waker());
@@ -244,6 +246,11 @@ impl Mirror {
             }
         }
         ended.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
+    }
+
+    #[cfg(feature = "serde")]
+    pub(super) fn client(&self) -> &crate::client::Client {
+        self.followed.parts().1
     }
 
     /// Polls for the next item of the stream, which ends with the member or the remote client.

@@ -35,6 +35,8 @@ mod values;
 
 mod update;
 
+mod transaction;
+
 mod followed;
 mod mirror;
 
@@ -44,7 +46,10 @@ mod subtrees;
 
 #[cfg(feature = "serde")]
 mod json;
+#[cfg(feature = "serde")]
+mod json_mirror;
 
+mod attempts;
 mod candidate;
 mod drain_marker;
 mod dropping;
@@ -93,6 +98,8 @@ pub use followed::Followed;
 pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
+#[cfg(feature = "serde")]
+pub use json_mirror::MirrorJson;
 pub use mirror::{Mirror, MirroredStat, MirroredZnode};
 pub use operation::Operation;
 #[cfg(feature = "tcp")]
@@ -105,6 +112,7 @@ pub use recipes::{
 };
 pub use registration::Registration;
 pub use term::{JobOutput, Term};
+pub use transaction::Transaction;
 pub use while_held::WhileHeld;
 
 #[doc(inline)]

@@ -56,7 +56,7 @@ impl Service {
     pub fn scan(&self, list: List) -> Completion<Scan> {
         let client = self.client();
         let (read, decode) =
-            Scan::first_page(client, client.caller(), list, Consistency::Linearizable);
+            Scan::first_page(client, client.caller(), list, Consistency::Linearizable, None);
         self.inner.read_after_writes(read, decode)
     }
 

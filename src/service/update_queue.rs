@@ -1,27 +1,28 @@
-//! The order in which concurrent updates of one znode make their attempts (docs/design/recipes.md,
-//! "Updates").
+//! The order in which the updates and transactions that contend for a subtree make their attempts
+//! (docs/design/recipes.md, "Updates and transactions").
 //!
 //! A caller has *overrun* if it takes much longer than an attempt should, for example because the
 //! application does not poll it. The queues only prevent conflicts, so it is safe for the others to
 //! go on without such a caller.
 
-use std::{collections::BTreeMap, str, time::Duration};
+use std::{collections::BTreeMap, str, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
 use super::{inner::Inner, registry::Registered};
 use crate::{
-    client::{Acquire, Error, Position},
+    client::{Acquire, Client, Completion, Error, Position},
     client::{LeaseState, call::Start},
-    op::List,
+    op::{Child, List, Page},
     path::Path,
     recipes::layout::ContenderRole,
     recipes::{Layout, layout::sequence},
     request::Consistency,
     task::{Notify, Until},
+    time::doubled,
 };
 
-/// The updates of one znode that a service has in progress.
+/// The calls of a service that contend for one subtree.
 #[derive(Default)]
 pub(super) struct LocalQueue {
     /// The calls by their ids, which grow in order of arrival, each with its `became_first`. The
@@ -40,9 +41,10 @@ struct ClusterLock {
     ends_at: Duration,
 }
 
-/// One call of `update` in the local queue. Dropping this lets the next call proceed.
-pub(super) struct QueuedUpdate<'a> {
-    service: &'a Inner,
+/// One call in the local queue. Dropping this lets the next call proceed.
+pub(super) struct QueuedUpdate {
+    service: Arc<Inner>,
+    root: Path,
     queue: Registered<Mutex<LocalQueue>>,
     id: u64,
     /// Notified when this call has become the first.
@@ -52,9 +54,20 @@ pub(super) struct QueuedUpdate<'a> {
     cluster_queue: Option<Path>,
 }
 
-impl<'a> QueuedUpdate<'a> {
+/// The locks in the cluster that have contenders. A stale one only costs a conflict or a wait.
+pub(super) struct BusyQueues(Vec<Child>);
+
+/// The holder of a lock in the cluster, as a waiting call has seen it.
+#[derive(Default)]
+struct Holder {
+    name: String,
+    /// The time at which a listing first showed it, from which its announced time counts.
+    seen_at: Duration,
+}
+
+impl QueuedUpdate {
     /// Appends a call to the local queue of `path`.
-    pub(super) fn new(service: &'a Inner, path: &Path) -> Self {
+    pub(super) fn new(service: &Arc<Inner>, path: &Path) -> Self {
         let queue = service.updates.get_or_create(path, Mutex::default);
         let became_first = Notify::default();
         let mut locked = queue.lock();
@@ -65,9 +78,20 @@ impl<'a> QueuedUpdate<'a> {
         locked.calls.insert(id, became_first.clone());
         drop(locked);
 
-        // Paths with the same checksum share a queue, which costs only time.
-        let text = format!("{CLUSTER_QUEUES}/{:08x}", crc32c::crc32c(path.as_str().as_bytes()));
-        Self { service, queue, id, became_first, cluster_queue: Path::new(&text).ok() }
+        let cluster_queue = cluster_queue(&queue_name(path.as_str()));
+        Self {
+            service: Arc::clone(service),
+            root: path.clone(),
+            queue,
+            id,
+            became_first,
+            cluster_queue,
+        }
+    }
+
+    /// Returns the root of the subtree.
+    pub(super) fn root(&self) -> &Path {
+        &self.root
     }
 
     /// Waits until this call is the first of its service, or the first has overrun.
@@ -88,22 +112,14 @@ impl<'a> QueuedUpdate<'a> {
     pub(super) fn extend(&self, attempt_duration: Duration) {
         if self.is_first() {
             let overruns_at =
-                self.service.client.now() + overrun_timeout(self.service, attempt_duration);
+                self.service.client.now() + overrun_timeout(&self.service, attempt_duration);
             self.queue.lock().overruns_at = overruns_at;
         }
     }
 
-    /// Starts a read that finds out whether the lock in the cluster has contenders, behind which
-    /// this call must wait.
-    pub(super) fn cluster_has_waiters(&self) -> impl Future<Output = bool> + Send + use<> {
-        let read = self.queue_to_join().map(|path| {
-            // A stale result only costs a conflict.
-            self.service.client.exists(path, Consistency::Local)
-        });
-        async move {
-            let Some(read) = read else { return false };
-            read.await.ok().flatten().is_some_and(|stat| stat.children > 0)
-        }
+    /// Returns whether the lock in the cluster has contenders, behind which this call must wait.
+    pub(super) fn is_behind(&self, busy: &BusyQueues) -> bool {
+        busy.queue_of(self.root.as_str()).is_some() && self.queue_to_join().is_some()
     }
 
     /// Waits for the lock in the cluster, for attempts that take about `attempt_duration`.
@@ -118,7 +134,7 @@ impl<'a> QueuedUpdate<'a> {
     ) -> Result<(), Error> {
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
-        let timeout = client.sleep(overrun_timeout(self.service, Duration::ZERO));
+        let timeout = client.sleep(overrun_timeout(&self.service, Duration::ZERO));
         // The lock needs a session. Without one, go on, and let the update's own write report the
         // cause.
         let Ok(Ok(session)) = self.service.session().until(timeout).await else { return Ok(()) };
@@ -128,7 +144,7 @@ impl<'a> QueuedUpdate<'a> {
         let sharing_time = SHARING_TIME_MIN.max(client.shared().write_latency.allowance(2));
         // The last call to inherit the lock may start just before the sharing ends. The data of the
         // claim tells the waiters the total.
-        let hold_time = sharing_time + overrun_timeout(self.service, attempt_duration);
+        let hold_time = sharing_time + overrun_timeout(&self.service, attempt_duration);
         // All services must name the lock's znodes alike, whichever layout their own locks use.
         let place = session.contend(Start::Join {
             layout: Layout::Curator,
@@ -160,10 +176,8 @@ impl<'a> QueuedUpdate<'a> {
     ) -> Result<Option<Position>, Error> {
         let client = &self.service.client;
         // Joining the queue takes several requests, so it gets twice the usual time.
-        let joins_by = client.now() + 2 * overrun_timeout(self.service, Duration::ZERO);
-        // The name of the holder's znode, and the time at which a listing first showed it.
-        let mut holder = String::new();
-        let mut holder_since = client.now();
+        let joins_by = client.now() + 2 * overrun_timeout(&self.service, Duration::ZERO);
+        let mut holder = Holder::default();
         loop {
             // The later calls of this service must keep waiting while this one does.
             self.extend(attempt_duration);
@@ -191,21 +205,8 @@ impl<'a> QueuedUpdate<'a> {
                 return Ok(None);
             }
 
-            // The holder is the child with the lowest sequence number.
-            let contenders = children.into_iter().filter(|child| sequence(&child.name).is_some());
-            let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
-                continue;
-            };
-            // A holder's announced time counts from when this call first sees it.
-            if first.name != holder {
-                holder = first.name;
-                holder_since = client.now();
-            } else if client.now() >= holder_since + announced_time(first.data.as_deref()) {
-                // This is safe, because the holder's write is conditional with or without the lock.
-                let deleted = client.delete(&path.join(&holder)?, None).await;
-                if deleted.is_err_and(|error| !error.is_no_node()) {
-                    return Ok(None);
-                }
+            if holder.look(client, path, children).await.is_err() {
+                return Ok(None);
             }
         }
     }
@@ -224,13 +225,94 @@ impl<'a> QueuedUpdate<'a> {
     }
 }
 
+impl BusyQueues {
+    pub(super) fn read(client: &Client) -> Completion<Page> {
+        let parent = Path::new(CLUSTER_QUEUES).expect("it is valid");
+        client.list(List::of(parent).with_stat(), Consistency::Local)
+    }
+
+    /// Takes the result of [`read`](Self::read). A failure counts as no contenders.
+    pub(super) fn new(listing: Result<Page, Error>) -> Self {
+        let mut queues = listing.map(|page| page.children).unwrap_or_default();
+        queues.retain(|queue| queue.stat.is_some_and(|stat| stat.children > 0));
+        Self(queues)
+    }
+
+    /// Returns the lock of the subtree at `root`, if it has contenders.
+    pub(super) fn queue_of(&self, root: &str) -> Option<Path> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let name = queue_name(root);
+        self.0.binary_search_by(|queue| queue.name.cmp(&name)).ok()?;
+        cluster_queue(&name)
+    }
+}
+
+impl Holder {
+    /// Finds the holder among the `children` of `queue`, and deletes its znode if it has taken
+    /// longer than it has announced. Returns whether it is the same as before, and still holds.
+    async fn look(
+        &mut self,
+        client: &Client,
+        queue: &Path,
+        children: Vec<Child>,
+    ) -> Result<bool, Error> {
+        // The holder is the child with the lowest sequence number.
+        let contenders = children.into_iter().filter(|child| sequence(&child.name).is_some());
+        let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
+            return Ok(false);
+        };
+        if first.name != self.name {
+            let is_first_look = self.name.is_empty();
+            *self = Self { name: first.name, seen_at: client.now() };
+            return Ok(is_first_look);
+        }
+        if client.now() < self.seen_at + announced_time(first.data.as_deref()) {
+            return Ok(true);
+        }
+        // This is safe, because the holder's write is conditional with or without the lock.
+        match client.delete(&queue.join(&self.name)?, None).await {
+            Err(error) if !error.is_no_node() => Err(error),
+            Ok(_) | Err(_) => Ok(false),
+        }
+    }
+}
+
+/// Waits until the present holder of `queue` is done, and calls `on_look` from time to time.
+///
+/// The caller does not join the queue. If it did, one long transaction could make all writers of a
+/// subtree line up, and under load that line would never end.
+pub(super) async fn wait_for_holder(client: &Client, queue: &Path, on_look: impl Fn()) {
+    let mut holder = Holder::default();
+    for looks in 0.. {
+        on_look();
+        let listing = client.list(List::of(queue.clone()).with_data(), Consistency::Local).await;
+        let Ok(page) = listing else { return };
+        if holder.look(client, queue, page.children).await != Ok(true) {
+            return;
+        }
+        client.sleep(CHECK_INTERVAL.min(doubled(FIRST_CHECK_DELAY, looks))).await;
+    }
+}
+
+/// Returns the name of the lock of a subtree. Roots with the same checksum share one, which costs
+/// only time.
+fn queue_name(root: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(root.as_bytes()))
+}
+
+fn cluster_queue(name: &str) -> Option<Path> {
+    Path::new(&format!("{CLUSTER_QUEUES}/{name}")).ok()
+}
+
 impl ClusterLock {
     fn is_held(&self) -> bool {
         matches!(self.guard.ownership().lease_state(), LeaseState::Held { .. })
     }
 }
 
-impl Drop for QueuedUpdate<'_> {
+impl Drop for QueuedUpdate {
     fn drop(&mut self) {
         let now = self.service.client.now();
         let mut queue = self.queue.lock();
@@ -240,7 +322,7 @@ impl Drop for QueuedUpdate<'_> {
             return;
         }
 
-        queue.overruns_at = now + overrun_timeout(self.service, Duration::ZERO);
+        queue.overruns_at = now + overrun_timeout(&self.service, Duration::ZERO);
         let next = queue.calls.values().next().cloned();
         // The next call inherits the lock in the cluster, but only for a while, so that other
         // services are not starved.
@@ -282,3 +364,5 @@ const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a waiter in the cluster looks at the holder. Each look is a linearizable
 /// read, and a holder that has overrun is deleted up to two intervals late.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay after the first look of a call that yields. Most holders need only a few writes.
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(4);

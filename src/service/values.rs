@@ -107,7 +107,7 @@ impl Service {
     }
 
     /// Submits a transaction in this service's session. Is ordered and waits as
-    /// [`put`](Self::put) does.
+    /// [`put`](Self::put) does. To decide the writes from reads, use [`transact`](Self::transact).
     ///
     /// An ephemeral znode that it creates ends with the current session, and is not created again.
     /// Use [`register`](Self::register) for a znode that is created again in each new session.
@@ -124,7 +124,7 @@ impl Service {
     /// service.txn(Txn::all([host, port])).await?;
     /// # Ok(()) }
     /// ```
-    #[doc(alias = "multi", alias = "transaction")]
+    #[doc(alias = "multi")]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.writer().txn(txn)
     }

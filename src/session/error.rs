@@ -197,7 +197,8 @@ pub enum Error {
     /// they take turns.
     #[error(
         "{path} was changed during each of {attempts} attempts to update it, and the update was \
-         not applied; retry, or make the other writers use `update` so that they take turns"
+         not applied; retry, or make the other writers use `update` or `transact`, so that they \
+         take turns"
     )]
     #[non_exhaustive]
     Contended {
@@ -205,6 +206,17 @@ pub enum Error {
         path: Path,
         /// The number of times that the update was attempted.
         attempts: u32,
+    },
+    /// The path of a [named registration](crate::service::Service::register_as) has the znode of
+    /// someone else. Choose another name, or retry when that is gone.
+    #[error(
+        "the name {path} is taken; choose another, or retry when its holder has removed it or its \
+         session has expired"
+    )]
+    #[non_exhaustive]
+    NameTaken {
+        /// The path of the znode.
+        path: Path,
     },
     /// The call has timed out without any effect, because its member has an anchor and has not
     /// joined or founded a cluster yet. The message has the cause and its remedy.
@@ -329,7 +341,7 @@ impl Error {
             Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,
             Self::Decode { .. } | Self::Encode { .. } | Self::NoThread { .. } => false,
             Self::JobFailed { .. } | Self::VotersNotSet { .. } | Self::Forked => false,
-            Self::ChangesTooFast { .. } | Self::Hidden { .. } => false,
+            Self::ChangesTooFast { .. } | Self::Hidden { .. } | Self::NameTaken { .. } => false,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     id::Zxid,
-    op::{OpError, Outcome, Stat},
+    op::{FencePosition, OpError, Outcome, Stat},
     path::Path,
     request::{Output, RequestError},
     session::Error,
@@ -53,19 +53,29 @@ pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
     }
 }
 
-/// Removes the fence from the result of a transaction that has it as its first operation.
-pub(crate) fn without_fence(done: Result<Written, Error>) -> Result<Written, Error> {
+/// Removes the fence from the result of a transaction.
+pub(crate) fn without_fence(
+    done: Result<Written, Error>,
+    fence: FencePosition,
+) -> Result<Written, Error> {
+    let is_single = fence == FencePosition::BeforeSingleOp;
     match done {
+        done if fence == FencePosition::Guard => done,
         // `held` tells which branch has run. Both branches start with the fence.
         Ok(Written { zxid, outcome: Outcome::Txn { held, results } }) => {
-            let results = results.into_iter().skip(1).collect();
-            Ok(Written { zxid, outcome: Outcome::Txn { held, results } })
+            let mut results = results.into_iter().skip(1);
+            let outcome = if is_single {
+                results.next().ok_or_else(Error::unexpected_write_response)?
+            } else {
+                Outcome::Txn { held, results: results.collect() }
+            };
+            Ok(Written { zxid, outcome })
         }
         Err(Error::Request(RequestError::Op(OpError::InTxn { index, cause }))) => {
             let error = match index.checked_sub(1) {
-                Some(index) => OpError::InTxn { index, cause },
-                // The fence itself has failed, which is reported like any failed guard.
-                None => *cause,
+                Some(index) if !is_single => OpError::InTxn { index, cause },
+                // A failed fence is reported like any failed guard.
+                Some(_) | None => *cause,
             };
             Err(Error::Request(RequestError::Op(error)))
         }

@@ -67,8 +67,8 @@ impl Node {
     /// Applies a transaction only if no other holder can have taken over from the one of `fence`.
     /// Otherwise the call fails with [`Error::TermLost`].
     pub fn txn_fenced(&mut self, fence: &Fence, txn: Txn) -> Result<CallId, Error> {
-        let (txn, has_fence_op) = txn.fenced(fence.znode.fence());
-        let write = WriteKind::Fenced { txn, fence: fence.clone(), has_fence_op };
+        let (txn, position) = txn.fenced(fence.znode.fence());
+        let write = WriteKind::Fenced { txn, fence: fence.clone(), position };
         self.call(|calls, call| calls.queue_timed_write(call, write))
     }
 

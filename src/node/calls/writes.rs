@@ -9,7 +9,7 @@ use crate::{
     id::{LeaseId, SessionId},
     mutant::Mutant,
     node::Node,
-    op::{Check, Guard, Op, OpError, Txn},
+    op::{Check, FencePosition, Guard, Op, OpError, Txn},
     path::Path,
     request::{Request, SessionEndpoint},
     session::{
@@ -28,11 +28,11 @@ pub(super) struct QueuedWrite {
 
 pub(super) enum WriteKind {
     Plain(Txn),
-    /// `txn` has the fence: as its first operation if `has_fence_op`, and otherwise as a guard.
+    /// `txn` has the fence at `position`.
     Fenced {
         txn: Txn,
         fence: Fence,
-        has_fence_op: bool,
+        position: FencePosition,
     },
     /// Creates the znode of a claim.
     Ephemeral(Path, Bytes),
@@ -132,9 +132,8 @@ impl Calls {
         let Resolved { write: QueuedWrite { call, kind, sent_at }, result, .. } = resolved;
         let result = match kind {
             WriteKind::Plain(_) => result,
-            WriteKind::Fenced { fence, has_fence_op, .. } => {
-                let result = if has_fence_op { without_fence(result) } else { result };
-                result.map_err(|error| fence.explain(error))
+            WriteKind::Fenced { fence, position, .. } => {
+                without_fence(result, position).map_err(|error| fence.explain(error))
             }
             WriteKind::Ephemeral(..) => return self.ephemeral_created(call, result),
             WriteKind::Grant(_) => return self.lease_granted(call, result, sent_at, node),

@@ -91,10 +91,12 @@ impl PendingOperation {
     /// later requests are sent. The first page of a session's scan must not wait, because it takes
     /// the snapshot, which must not include the session's later writes.
     fn page(&self) -> Option<PageKind> {
-        let Self::Read(Read { caller, op: ReadOp::Scan { snapshot, .. }, .. }) = self else {
+        let Self::Read(Read { caller, op: ReadOp::Scan { list, snapshot }, .. }) = self else {
             return None;
         };
         match snapshot {
+            // One znode is no larger than the response to a get.
+            _ if list.selects_itself => None,
             Some(_) => Some(PageKind::Later),
             None if caller.session().is_none() => Some(PageKind::First),
             None => None,

@@ -138,7 +138,8 @@ impl Link {
             return;
         };
 
-        if let ReadOutcome::Scanned { page, .. } = &outcome {
+        let is_page = read.op.list().is_some_and(|list| !list.selects_itself);
+        if let (ReadOutcome::Scanned { page, .. }, true) = (&outcome, is_page) {
             let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
             // The sizes of pages decide how many may be in flight. The last of several pages is
             // usually short, and says little about the next scan.

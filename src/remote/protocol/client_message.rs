@@ -357,6 +357,7 @@ fn read_to_proto(read: &Read) -> proto::ReadAsk {
             list: Some(list_to_proto(&list)),
             snapshot: snapshot.map(snapshot_to_proto),
             with_acl: list.with_acl,
+            selects_itself: list.selects_itself,
         }),
         // `View` is listed only to make the match complete. A view cannot leave the member's
         // process, so `Link` refuses that read.
@@ -410,7 +411,11 @@ fn read_from_proto(proto: proto::ReadAsk) -> Option<Read> {
             ReadOp::Descendants { path: path_from_bytes(&descendants.path)?, max: descendants.max }
         }
         Proto::Scan(scan) => ReadOp::Scan {
-            list: Box::new(List { with_acl: scan.with_acl, ..list_from_proto(scan.list?).ok()? }),
+            list: Box::new(List {
+                with_acl: scan.with_acl,
+                selects_itself: scan.selects_itself,
+                ..list_from_proto(scan.list?).ok()?
+            }),
             snapshot: match scan.snapshot {
                 Some(snapshot) => Some(snapshot_from_proto(&snapshot)?),
                 None => None,

@@ -5,7 +5,7 @@ use std::{sync::Arc, task::Waker};
 use super::{WritePlan, WritePosition};
 use crate::{
     client::{Error, Written, completion::Promise, state::session::SessionCell},
-    op::Txn,
+    op::{FencePosition, Txn},
     service::Term,
     session::{write_order::OrderedWrite, written::without_fence},
 };
@@ -22,7 +22,7 @@ pub(super) struct ServiceWrite {
     /// Whether the fence was added as the first operation, rather than as a guard. That is
     /// necessary in a transaction with an `or_else` branch, where a failed guard would only select
     /// that branch.
-    has_fence_op: bool,
+    fence_position: FencePosition,
     promise: Promise<Written>,
 }
 
@@ -44,7 +44,7 @@ pub(in crate::service) enum WriteOrigin {
 
 impl ServiceWrite {
     pub(super) fn new(origin: WriteOrigin, plan: WritePlan, promise: Promise<Written>) -> Self {
-        Self { origin, plan, position: None, has_fence_op: false, promise }
+        Self { origin, plan, position: None, fence_position: FencePosition::Guard, promise }
     }
 
     pub(super) fn term(&self) -> Option<&Term> {
@@ -58,8 +58,8 @@ impl ServiceWrite {
     pub(super) fn next_txn(&mut self) -> Txn {
         let txn = self.plan.txn();
         let Some(term) = self.term() else { return txn };
-        let (txn, has_fence_op) = txn.fenced(term.fence());
-        self.has_fence_op = has_fence_op;
+        let (txn, fence_position) = txn.fenced(term.fence());
+        self.fence_position = fence_position;
         txn
     }
 
@@ -67,9 +67,7 @@ impl ServiceWrite {
     /// not run while the queue is locked.
     pub(super) fn resolve(self, mut result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         // The caller must see the results and error indexes of its own operations only.
-        if self.has_fence_op {
-            result = without_fence(result);
-        }
+        result = without_fence(result, self.fence_position);
         if let Some(term) = self.term() {
             // A failed fence or a lost session becomes `Error::TermLost`.
             result = result.map_err(|error| term.convert_write_error(error));

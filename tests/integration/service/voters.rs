@@ -174,7 +174,7 @@ fn a_newcomer_that_cannot_join_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn a_founder_that_listens_in_the_other_address_family_says_so() {
+fn a_founder_whose_own_address_has_the_other_family_says_so() {
     let data = tempfile::tempdir().unwrap();
     let [a, b] = &addresses();
     let founders = [a.replace("127.0.0.1", "[::1]"), b.clone()];
