@@ -59,6 +59,9 @@ impl Call {
             Recipe::Schedule => self.schedule().await,
             Recipe::Partitions => self.partitions().await,
             Recipe::Operator => self.operate().await,
+            Recipe::Transaction => try_join(self.transact(), self.transact()).await.map(drop),
+            Recipe::Handover => self.hand_over().await,
+            Recipe::Name => self.claim_name().await,
         }
     }
 

@@ -13,6 +13,11 @@
 //!   times before the start of the simulation.
 //! - `recipe barriers`: A barrier opens no more often than its arrivals allow.
 //! - `recipe leader`: A leader finds its own value when it follows the election.
+//! - `recipe transactions`: Transactions are serializable, and each run sees one state
+//!   (`transactions.rs`).
+//! - `recipe handover`: At the grant of a lock, a follower has the writes of the previous holder,
+//!   or reports an error.
+//! - `recipe names`: A transaction that requires a named registration sees its data.
 //! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
 //! - `answers`: At the end, every wait for a lock has a result, and the partitions are all owned
 //!   and balanced.
@@ -20,6 +25,7 @@
 mod calls;
 mod model;
 mod operator;
+mod transactions;
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -52,6 +58,9 @@ pub(super) enum Recipe {
     Partitions,
     /// An eviction, a drain or a request for a run.
     Operator,
+    Transaction,
+    Handover,
+    Name,
 }
 
 /// The recipes that a run uses, with one bit for each `Recipe`.
@@ -224,7 +233,7 @@ impl Recipe {
 }
 
 /// The recipes to draw from. Those that are listed twice are twice as likely.
-const WEIGHTED: [Recipe; 13] = [
+const WEIGHTED: [Recipe; 18] = [
     Recipe::Semaphore,
     Recipe::Semaphore,
     Recipe::ReadWrite,
@@ -238,4 +247,9 @@ const WEIGHTED: [Recipe; 13] = [
     Recipe::Schedule,
     Recipe::Partitions,
     Recipe::Operator,
+    Recipe::Transaction,
+    Recipe::Transaction,
+    Recipe::Transaction,
+    Recipe::Handover,
+    Recipe::Name,
 ];

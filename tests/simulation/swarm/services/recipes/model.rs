@@ -45,6 +45,10 @@ pub(in crate::sim::swarm::services) struct Model {
     /// The number of requests for a run of `RequestedSchedule`, less the requested runs that have
     /// started.
     pub(super) open_requests: u64,
+    /// The number of transfers that each account has had, as far as they were acknowledged.
+    pub(super) transfers: [i64; super::transactions::ACCOUNTS],
+    /// The highest token that a holder has written, with an acknowledgement.
+    pub(super) handed_over: u64,
 }
 
 /// Something that only a limited number of jobs may hold.
