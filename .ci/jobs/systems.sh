@@ -38,6 +38,11 @@ etcd_differential() {
     "$output/checked/examples/etcd_differential"
 }
 
+control_plane() {
+    build_checked --example control_plane --bin quorate
+    "$output/checked/examples/control_plane" "$output/checked/quorate"
+}
+
 # Operates three processes with the command line, a browser and Prometheus.
 operating() {
     build_checked --example operated_instance --bin quorate
@@ -122,6 +127,7 @@ job systems
 step processes --reads code processes
 step privileged --reads code cargo test "${everything[@]}" --profile checked --test privileged
 step deploying --reads code deploying
+step control-plane --reads code control_plane
 step kubernetes --reads code kubernetes
 step anchors --reads code_and_manual anchors
 step anchored-deployment --reads code_and_manual anchored_deployment

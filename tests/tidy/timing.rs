@@ -7,7 +7,7 @@
 use crate::{Finding, source::Source};
 
 /// Files in the directories of tests that may measure time, with the reason.
-const EXEMPT: [(&str, &str); 12] = [
+const EXEMPT: [(&str, &str); 13] = [
     ("anchors/tests/bucket/", "tokio's clock is paused"),
     ("examples/embedding/tests/many_hosts.rs", "tokio's clock is paused"),
     ("examples/embedding/tests/simulation.rs", "turmoil's clock is virtual"),
@@ -17,6 +17,7 @@ const EXEMPT: [(&str, &str); 12] = [
     ("tests/fixtures/restarts.rs", "it reports a time to a benchmark"),
     ("tests/integration/embedding/calls/", "time is virtual"),
     ("tests/platforms/", "a program"),
+    ("tests/programs/control_plane/", "a program"),
     ("tests/programs/member/", "a program"),
     ("tests/programs/service/src/", "a program"),
     ("tests/upgrade/", "a program"),
