@@ -245,7 +245,7 @@ class Kubernetes(unittest.TestCase):
         def is_observed() -> bool:
             path = f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/orders"
             state = self.plane.request("GET", path)
-            return state["status"]["observedGeneration"] == state["metadata"]["generation"]
+            return state["status"].get("observedGeneration") == state["metadata"]["generation"]
 
         self.run_until("the controller", is_observed)
 
