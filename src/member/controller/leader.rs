@@ -130,6 +130,10 @@ impl Controller {
         if self.anchor.is_some() {
             return self.is_due_to_vote(status);
         }
+        // An instance that an operator has just listed has been serving, and must go on doing so.
+        if status.voter_list.change == VoterChange::Moving {
+            return false;
+        }
         if self.may_be_unverified_founder() {
             return true;
         }
