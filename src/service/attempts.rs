@@ -4,13 +4,14 @@
 //! whose guard has failed, because another write came between. This file decides when the next
 //! attempt may begin, so that every caller makes progress. Safety rests on the guards alone.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use sha2::{Digest as _, Sha256};
 
 use super::{
     inner::Inner,
-    update_queue::{BusyQueues, QueuedUpdate, wait_for_holder},
+    priority::{self, BusyQueues, Scope},
+    update_queue::QueuedUpdate,
     writer::Writer,
 };
 use crate::{
@@ -29,11 +30,13 @@ pub(super) struct Attempts {
     /// Whether the call must acquire the lock of that subtree before each attempt. It must after
     /// repeated conflicts, or if others wait for that lock.
     needs_cluster_lock: bool,
-    /// The root of the smallest subtree that has all conflicts.
+    /// The root of the smallest subtree that has all contested znodes.
     contested: Option<Path>,
+    /// The parents of those znodes.
+    scope: Scope,
     conflicts: u32,
-    /// The number of conflicts before which the call does not give up.
-    conflicts_min: u32,
+    /// The conflicts since the call has entered its queue.
+    conflicts_in_queue: u32,
     /// Whether the last attempt has ended with a wait for another call, so that this one need not.
     has_yielded: bool,
     started_at: Duration,
@@ -56,8 +59,9 @@ impl Attempts {
             service,
             needs_cluster_lock: false,
             contested: None,
+            scope: Scope::default(),
             conflicts: 0,
-            conflicts_min: CONFLICTS_MIN,
+            conflicts_in_queue: 0,
             has_yielded: false,
             started_at: Duration::ZERO,
             duration: Duration::ZERO,
@@ -94,11 +98,17 @@ impl Attempts {
             self.needs_cluster_lock = true;
             return Ok(false);
         }
-        if !mem::take(&mut self.has_yielded) {
-            if let Some(queue) = self.queue_to_yield_to(&txn, &busy) {
-                wait_for_holder(&self.service.client, &queue, || self.extend()).await;
-                self.has_yielded = true;
-                return Ok(false);
+        if !mem::take(&mut self.has_yielded) && self.yield_to_others(&txn, &busy).await {
+            self.has_yielded = true;
+            return Ok(false);
+        }
+        // A call that keeps losing asks for priority on all that it reads.
+        if self.conflicts + 1 >= CONFLICTS_BEFORE_WIDENING {
+            let checks = txn
+                .ops()
+                .filter_map(|op| if let Op::Check(guard) = op { Some(guard) } else { None });
+            for guard in txn.guards().iter().chain(checks) {
+                self.contest(&guard.path);
             }
         }
 
@@ -109,30 +119,40 @@ impl Attempts {
 
     /// Counts a conflict at `path`, and waits for a while. Fails if the call must give up.
     pub(super) async fn record_conflict(&mut self, path: Path) -> Result<(), Error> {
+        self.contest(&path);
         let client = &self.service.client;
         self.conflicts += 1;
         self.duration = client.now().saturating_sub(self.started_at);
         self.time_lost += self.duration;
 
-        let contested = self.contested.take().map_or(path.clone(), |root| common_root(root, &path));
         // The lock of a larger subtree delays more writers, and most calls succeed without it.
-        let root = if self.conflicts < CONFLICTS_BEFORE_WIDENING { &path } else { &contested };
-        if self.queued.as_ref().is_none_or(|queued| queued.root() != root) {
-            // Each queue gets a fair chance. The depth of the paths bounds their number.
-            self.conflicts_min = self.conflicts_min.max(self.conflicts + CONFLICTS_MIN - 1);
+        let is_wide = self.conflicts >= CONFLICTS_BEFORE_WIDENING;
+        let root = self.contested.as_ref().filter(|_root| is_wide).unwrap_or(&path);
+        let is_new_queue = self.queued.as_ref().is_none_or(|queued| queued.root() != root);
+        if is_new_queue {
             self.queued = Some(QueuedUpdate::new(&self.service, root));
+            self.conflicts_in_queue = 0;
+        } else {
+            self.conflicts_in_queue += 1;
         }
-        self.contested = Some(contested);
-        self.needs_cluster_lock |= self.conflicts >= CONFLICTS_BEFORE_QUEUEING;
+        if let Some(queued) = self.queued.as_mut().filter(|queued| *queued.root() != path) {
+            queued.scope.clone_from(&self.scope);
+        }
+        self.needs_cluster_lock |= is_wide || self.conflicts_in_queue >= CONFLICTS_BEFORE_QUEUEING;
 
         // After the first few attempts, the later calls of this service no longer wait, so that
-        // this call cannot hold them up until its timeout.
-        if self.conflicts < self.conflicts_min {
+        // this call cannot hold them up until its timeout. Each queue gets those attempts, and the
+        // depth of the paths bounds their number.
+        if self.conflicts_in_queue < CONFLICTS_MIN {
             self.extend();
         } else if self.time_lost >= client.call_timeout() {
             return Err(Error::Contended { path, attempts: self.conflicts });
         }
-        let backoff = backoff(client, self.conflicts);
+        // The queue separates the calls that take turns, and a delay would hold all of them up.
+        if is_new_queue {
+            return Ok(());
+        }
+        let backoff = backoff(client, self.conflicts_in_queue);
         self.time_lost += backoff;
         client.sleep(backoff).await;
         Ok(())
@@ -145,21 +165,33 @@ impl Attempts {
         }
     }
 
-    /// Returns the lock of a subtree in which `txn` would disturb another call.
-    fn queue_to_yield_to(&self, txn: &Txn, busy: &BusyQueues) -> Option<Path> {
-        let own = self.queued.as_ref().map(QueuedUpdate::root);
-        // The holder of a lock yields only to those above its own, so no two wait for each other.
-        if let (Some(own), true) = (own, self.needs_cluster_lock) {
-            return own.upward().skip(1).find_map(|root| busy.queue_of(root));
-        }
+    fn contest(&mut self, path: &Path) {
+        self.contested = Some(common_root(self.contested.take().unwrap_or(path.clone()), path));
+        self.scope.add(path);
+    }
+
+    /// Waits for a call that has priority where `txn` writes. Returns whether there was one.
+    async fn yield_to_others(&self, txn: &Txn, busy: &BusyQueues) -> bool {
         let written = txn.ops().filter_map(|op| match op {
             Op::Put { path, .. } | Op::DeleteIfPresent { path } => Some(path),
             _ => None,
         });
-        let roots = written.flat_map(Path::upward);
-        roots
-            .filter(|root| own.is_none_or(|own| own.as_str() != *root))
-            .find_map(|root| busy.queue_of(root))
+        let touched: BTreeSet<&str> = written.flat_map(Path::upward).collect();
+        let own = self.queued.as_ref().map(QueuedUpdate::root);
+        let is_rival = |root: &&&str| match own {
+            // A call with priority yields only to those above it, so no two wait for each other.
+            Some(own) if self.needs_cluster_lock => {
+                own.upward().skip(1).any(|above| above == **root)
+            }
+            own => own.is_none_or(|own| own.as_str() != **root),
+        };
+        let rivals: Vec<&str> = touched.iter().filter(is_rival).copied().collect();
+        for root in rivals {
+            if priority::yield_at(&self.service, root, busy, &touched, || self.extend()).await {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -198,7 +230,7 @@ fn backoff(client: &Client, conflicts: u32) -> Duration {
 
 /// The number of conflicts after which a call asks other services to wait for it.
 const CONFLICTS_BEFORE_QUEUEING: u32 = 2;
-/// The number of conflicts after which that request covers all their paths.
+/// The number of conflicts after which that request covers all that the call reads.
 const CONFLICTS_BEFORE_WIDENING: u32 = 3;
 /// The fewest conflicts before a call gives up. Even when it is a call's turn, it can lose to
 /// attempts that others had begun earlier.

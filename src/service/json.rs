@@ -231,28 +231,20 @@ impl Term {
 /// decode fails its read with [`Error::Decode`].
 impl Transaction {
     /// Like [`get`](Self::get), for a value that is stored as JSON.
-    pub fn get_json<T: DeserializeOwned>(
+    pub fn get_json<T: DeserializeOwned + 'static>(
         &self,
         path: impl AsRef<str>,
     ) -> Operation<'static, Option<T>> {
-        let path = parse_path(path);
-        let transaction = self.clone();
-        Operation::new(self.client(), async move {
-            let path = path?;
-            decode_optional(&path, transaction.value(&path).await?)
-        })
+        self.get_as(path.as_ref(), decode_optional)
     }
 
-    /// Like [`list`](Self::list), for values that are stored as JSON.
-    pub fn list_json<T: DeserializeOwned>(
+    /// Like [`list`](Self::list), for values that are stored as JSON. To find out whether a znode
+    /// has any children, also those without data, use `list`.
+    pub fn list_json<T: DeserializeOwned + 'static>(
         &self,
         path: impl AsRef<str>,
     ) -> Operation<'static, BTreeMap<String, T>> {
-        let path = parse_path(path);
-        let transaction = self.clone();
-        Operation::new(self.client(), async move {
-            let parent = path?;
-            let children = transaction.children(&parent).await?;
+        self.list_as(path.as_ref(), |parent, children| {
             let mut values = BTreeMap::new();
             for (name, data) in children {
                 if let Some(value) = decode_optional(&parent.join(&name)?, Some(data))? {

@@ -106,9 +106,12 @@ impl<T: DeserializeOwned + Clone> MirrorJson<T> {
         &self.values
     }
 
-    /// Returns the error of [`Mirror::error`], or that of a value which does not decode.
+    /// Returns the error of [`Mirror::error`], [`Error::Behind`] while a batch waits behind an
+    /// error of [`changed`](Self::changed), or the error of a value that does not decode.
     pub fn error(&self) -> Option<Error> {
-        self.mirror.error().or_else(|| self.invalid.values().next().cloned())
+        let first_waiting = self.unreported.iter().flat_map(BTreeMap::keys).next();
+        let behind = first_waiting.map(|path| Error::Behind { path: path.clone() });
+        self.mirror.error().or(behind).or_else(|| self.invalid.values().next().cloned())
     }
 
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Difference<T>>, Error>> {

@@ -50,8 +50,9 @@ use crate::{
 ///   cluster](crate::manual::clients#staying-in-one-cluster).
 /// - A batch reflects every write that was acknowledged through the same member or remote client
 ///   before the call. Once that member or client has been granted a lock or a leadership, it also
-///   has the writes of the previous holder. To act on those, take the pending batch with a zero
-///   [timeout](Self::next_timeout): the copy is then complete, unless `error` says why not.
+///   has the writes of the previous holder. To act on those, call
+///   [`next_timeout`](Self::next_timeout) with a zero timeout until it returns a batch or `None`.
+///   The copy is then complete, unless `error` says why not.
 ///
 /// The work for a change does not depend on the size of the subtree, and there is none at rest.
 /// Mirrors of the same path and identities share one watch, and each has its own copy.

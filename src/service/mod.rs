@@ -65,6 +65,7 @@ mod meter;
 mod name;
 pub(crate) mod operating;
 mod operation;
+mod priority;
 mod registration;
 mod registry;
 mod releases;

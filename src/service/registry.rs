@@ -38,6 +38,12 @@ impl<T> Registry<T> {
         let value = Arc::clone(&entry.value);
         Registered { registry: Self(Arc::clone(&self.0)), path: path.clone(), value }
     }
+
+    /// Calls `read` with the value of `path`, if there is one.
+    pub(super) fn with<R>(&self, path: &str, read: impl FnOnce(&T) -> R) -> Option<R> {
+        let value = Arc::clone(&self.0.lock().get(path)?.value);
+        Some(read(&value))
+    }
 }
 
 impl<T> Default for Registry<T> {

@@ -5,21 +5,28 @@
 //! application does not poll it. The queues only prevent conflicts, so it is safe for the others to
 //! go on without such a caller.
 
-use std::{collections::BTreeMap, str, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
-use super::{inner::Inner, registry::Registered};
+use super::{
+    inner::Inner,
+    priority::{BusyQueues, Holder, Scope, cluster_queue, queue_name},
+    registry::Registered,
+};
 use crate::{
-    client::{Acquire, Client, Completion, Error, Position},
+    client::{Acquire, Error, Position},
     client::{LeaseState, call::Start},
-    op::{Child, List, Page},
+    op::List,
     path::Path,
+    recipes::Layout,
     recipes::layout::ContenderRole,
-    recipes::{Layout, layout::sequence},
     request::Consistency,
     task::{Notify, Until},
-    time::doubled,
 };
 
 /// The calls of a service that contend for one subtree.
@@ -32,6 +39,8 @@ pub(super) struct LocalQueue {
     overruns_at: Duration,
     /// The lock in the cluster, if the service holds it. It passes from call to call.
     cluster_lock: Option<ClusterLock>,
+    /// The id and the scope of the first call, once it has asked for that lock.
+    priority: Option<(u64, Scope)>,
 }
 
 /// The lock in the cluster that lets one service make attempts.
@@ -39,12 +48,14 @@ struct ClusterLock {
     guard: Position,
     /// The time after which the lock is released instead of being passed to the next call.
     ends_at: Duration,
+    scope: Scope,
 }
 
 /// One call in the local queue. Dropping this lets the next call proceed.
 pub(super) struct QueuedUpdate {
     service: Arc<Inner>,
     root: Path,
+    pub(super) scope: Scope,
     queue: Registered<Mutex<LocalQueue>>,
     id: u64,
     /// Notified when this call has become the first.
@@ -54,15 +65,12 @@ pub(super) struct QueuedUpdate {
     cluster_queue: Option<Path>,
 }
 
-/// The locks in the cluster that have contenders. A stale one only costs a conflict or a wait.
-pub(super) struct BusyQueues(Vec<Child>);
-
-/// The holder of a lock in the cluster, as a waiting call has seen it.
-#[derive(Default)]
-struct Holder {
-    name: String,
-    /// The time at which a listing first showed it, from which its announced time counts.
-    seen_at: Duration,
+impl LocalQueue {
+    /// Returns the id of the call that has priority over a write to the `touched` paths.
+    pub(super) fn priority(&self, touched: &BTreeSet<&str>, now: Duration) -> Option<u64> {
+        let (id, scope) = self.priority.as_ref()?;
+        (now < self.overruns_at && scope.is_touched(touched)).then_some(*id)
+    }
 }
 
 impl QueuedUpdate {
@@ -82,6 +90,7 @@ impl QueuedUpdate {
         Self {
             service: Arc::clone(service),
             root: path.clone(),
+            scope: Scope::default(),
             queue,
             id,
             became_first,
@@ -132,6 +141,14 @@ impl QueuedUpdate {
         &mut self,
         attempt_duration: Duration,
     ) -> Result<(), Error> {
+        if self.is_first() {
+            let mut queue = self.queue.lock();
+            queue.priority = Some((self.id, self.scope.clone()));
+            // An inherited lock is useless if it announces other znodes.
+            let useless = queue.cluster_lock.take_if(|lock| !lock.scope.covers(&self.scope));
+            drop(queue);
+            drop(useless);
+        }
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
         let timeout = client.sleep(overrun_timeout(&self.service, Duration::ZERO));
@@ -150,12 +167,16 @@ impl QueuedUpdate {
             layout: Layout::Curator,
             role: ContenderRole::Lock,
             path: path.clone(),
-            data: hold_time.as_millis().to_string().into(),
+            data: self.scope.announce(hold_time).into(),
         });
 
         match self.acquire(&path, place, attempt_duration).await? {
             Some(guard) => {
-                let lock = ClusterLock { guard, ends_at: client.now() + sharing_time };
+                let lock = ClusterLock {
+                    guard,
+                    ends_at: client.now() + sharing_time,
+                    scope: self.scope.clone(),
+                };
                 // An earlier lock that was lost is dropped outside the queue's mutex.
                 let lost = self.queue.lock().cluster_lock.replace(lock);
                 drop(lost);
@@ -225,87 +246,6 @@ impl QueuedUpdate {
     }
 }
 
-impl BusyQueues {
-    pub(super) fn read(client: &Client) -> Completion<Page> {
-        let parent = Path::new(CLUSTER_QUEUES).expect("it is valid");
-        client.list(List::of(parent).with_stat(), Consistency::Local)
-    }
-
-    /// Takes the result of [`read`](Self::read). A failure counts as no contenders.
-    pub(super) fn new(listing: Result<Page, Error>) -> Self {
-        let mut queues = listing.map(|page| page.children).unwrap_or_default();
-        queues.retain(|queue| queue.stat.is_some_and(|stat| stat.children > 0));
-        Self(queues)
-    }
-
-    /// Returns the lock of the subtree at `root`, if it has contenders.
-    pub(super) fn queue_of(&self, root: &str) -> Option<Path> {
-        if self.0.is_empty() {
-            return None;
-        }
-        let name = queue_name(root);
-        self.0.binary_search_by(|queue| queue.name.cmp(&name)).ok()?;
-        cluster_queue(&name)
-    }
-}
-
-impl Holder {
-    /// Finds the holder among the `children` of `queue`, and deletes its znode if it has taken
-    /// longer than it has announced. Returns whether it is the same as before, and still holds.
-    async fn look(
-        &mut self,
-        client: &Client,
-        queue: &Path,
-        children: Vec<Child>,
-    ) -> Result<bool, Error> {
-        // The holder is the child with the lowest sequence number.
-        let contenders = children.into_iter().filter(|child| sequence(&child.name).is_some());
-        let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
-            return Ok(false);
-        };
-        if first.name != self.name {
-            let is_first_look = self.name.is_empty();
-            *self = Self { name: first.name, seen_at: client.now() };
-            return Ok(is_first_look);
-        }
-        if client.now() < self.seen_at + announced_time(first.data.as_deref()) {
-            return Ok(true);
-        }
-        // This is safe, because the holder's write is conditional with or without the lock.
-        match client.delete(&queue.join(&self.name)?, None).await {
-            Err(error) if !error.is_no_node() => Err(error),
-            Ok(_) | Err(_) => Ok(false),
-        }
-    }
-}
-
-/// Waits until the present holder of `queue` is done, and calls `on_look` from time to time.
-///
-/// The caller does not join the queue. If it did, one long transaction could make all writers of a
-/// subtree line up, and under load that line would never end.
-pub(super) async fn wait_for_holder(client: &Client, queue: &Path, on_look: impl Fn()) {
-    let mut holder = Holder::default();
-    for looks in 0.. {
-        on_look();
-        let listing = client.list(List::of(queue.clone()).with_data(), Consistency::Local).await;
-        let Ok(page) = listing else { return };
-        if holder.look(client, queue, page.children).await != Ok(true) {
-            return;
-        }
-        client.sleep(CHECK_INTERVAL.min(doubled(FIRST_CHECK_DELAY, looks))).await;
-    }
-}
-
-/// Returns the name of the lock of a subtree. Roots with the same checksum share one, which costs
-/// only time.
-fn queue_name(root: &str) -> String {
-    format!("{:08x}", crc32c::crc32c(root.as_bytes()))
-}
-
-fn cluster_queue(name: &str) -> Option<Path> {
-    Path::new(&format!("{CLUSTER_QUEUES}/{name}")).ok()
-}
-
 impl ClusterLock {
     fn is_held(&self) -> bool {
         matches!(self.guard.ownership().lease_state(), LeaseState::Held { .. })
@@ -322,6 +262,7 @@ impl Drop for QueuedUpdate {
             return;
         }
 
+        queue.priority = None;
         queue.overruns_at = now + overrun_timeout(&self.service, Duration::ZERO);
         let next = queue.calls.values().next().cloned();
         // The next call inherits the lock in the cluster, but only for a while, so that other
@@ -343,26 +284,11 @@ fn overrun_timeout(service: &Inner, attempt_duration: Duration) -> Duration {
     OVERRUN_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt_duration
 }
 
-/// Returns the time for which a holder may keep the lock, which its claim's data has in
-/// milliseconds. Invalid data stands for `OVERRUN_TIMEOUT_MIN`.
-fn announced_time(data: Option<&[u8]>) -> Duration {
-    let millis = data.and_then(|data| str::from_utf8(data).ok()?.parse().ok());
-    millis.map_or(OVERRUN_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX)
-}
-
-/// The parent of the queues in the cluster. They are not beside the values, where they would appear
-/// in the application's listings and followed trees.
-const CLUSTER_QUEUES: &str = "/quorate-updates";
 /// The least time for which the calls of a service pass the lock in the cluster on to each other.
 const SHARING_TIME_MIN: Duration = Duration::from_millis(50);
 /// The part of the overrun timeout that does not depend on the latency. It covers an ordinary delay
 /// in scheduling the caller.
-const OVERRUN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The longest time that a holder can announce. Any client can write the data, and must not be able
-/// to block the queue for good.
-const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
+pub(super) const OVERRUN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The interval at which a waiter in the cluster looks at the holder. Each look is a linearizable
 /// read, and a holder that has overrun is deleted up to two intervals late.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The delay after the first look of a call that yields. Most holders need only a few writes.
-const FIRST_CHECK_DELAY: Duration = Duration::from_millis(4);

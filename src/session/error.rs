@@ -228,7 +228,7 @@ pub enum Error {
     },
     /// A local copy is being loaded again, and may lack acknowledged writes. It catches up by
     /// itself. Wait for its next change, or read the znodes.
-    #[error("the copy of {path} is behind, because it is being loaded again")]
+    #[error("the copy of {path} is behind, because it is being loaded again, or a batch waits")]
     #[non_exhaustive]
     Behind {
         /// The followed path.

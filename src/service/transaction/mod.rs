@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     client::{Client, Error},
-    op::{Op, OpError, Txn},
+    op::{LimitName, Op, OpError, Txn},
     path::Path,
     request::RequestError,
     task::guarded_bytes,
@@ -24,8 +24,8 @@ use crate::{
 
 /// The handle through which the closure of [`Service::transact`] reads and writes.
 ///
-/// All reads see the tree at one moment, with the transaction's own writes. The writes are kept
-/// until the closure has returned. Await a read, or [`wait`](Operation::wait) for it in
+/// All reads see the tree at one moment, and each sees the writes that were called before it. Those
+/// are kept until the closure has returned. Await a read, or [`wait`](Operation::wait) for it in
 /// [`transact_blocking`](Service::transact_blocking). Several can run at once, which saves round
 /// trips on a remote client.
 ///
@@ -78,26 +78,30 @@ impl Service {
     /// service. A transaction that only reads adds nothing to the log, and has no conflicts.
     ///
     /// The call starts at its first poll. Dropping it cancels it, but not a commit that it has
-    /// already queued. `body` may borrow its surroundings, but to change them it needs a `Mutex`
-    /// or a `Cell`. Prefer to return what it has found.
+    /// already queued. Write `async |tx|` without `move`, also in a spawned task: `body` runs
+    /// several times, and so must borrow its surroundings. To change them, it needs a `Mutex`.
+    /// Prefer to return what it has found.
     ///
     /// # Contention
     ///
     /// Transactions and [updates](Self::update) take turns, so a long or distant one is not
     /// starved. After repeated conflicts, a call takes a lock below `/quorate-updates`, unless an
-    /// ACL forbids that. The others then wait for it before they write to the subtree of those
-    /// conflicts. Other writers, such as `put` and ZooKeeper clients, do not take turns.
+    /// ACL forbids that. The others then wait for it before they write beside a znode that it
+    /// reads. Without the lock, only the calls of its own service do.
+    /// Other writers, such as `put` and ZooKeeper clients, do not take turns.
     ///
     /// # Errors
     ///
     /// Returns the error of `body`, whose type must convert from [`Error`], as `anyhow::Error` and
-    /// `Box<dyn Error>` do. The call's own errors have that type too:
+    /// `Box<dyn Error + Send + Sync>` do. If the compiler cannot infer it, name it in the last line
+    /// of `body`, as above. The call's own errors have that type too:
     ///
     /// - [`Error::Contended`], once at least five runs have had a conflict, and have taken the
     ///   request timeout in all. The wait for a turn does not count.
     /// - Those of [`put`](Self::put) and [`delete`](Self::delete), for the commit. All values
-    ///   together are limited like one, to 1 MiB by default. Nothing was written, unless
-    ///   [`Error::outcome_unknown`] is true; the writes are then applied together at most once.
+    ///   together are limited like one, to 1 MiB by default, and the reads and writes together to
+    ///   about 8,000. Nothing was written, unless [`Error::outcome_unknown`] is true; the writes
+    ///   are then applied together at most once.
     #[doc(alias("transaction", "stm", "atomically", "serializable"))]
     pub fn transact<T, E, B, F>(
         &self,
@@ -205,18 +209,14 @@ impl Transaction {
 
     /// Reads the value at `path`, or `None` if there is no znode.
     pub fn get(&self, path: impl AsRef<str>) -> Operation<'static, Option<Bytes>> {
-        let path = parse_path(path);
-        let transaction = self.clone();
-        Operation::new(self.client(), async move { transaction.value(&path?).await })
+        self.get_as(path.as_ref(), |_, data| Ok(data))
     }
 
     /// Reads the children of `path` with their values, by name. A missing znode has none.
     ///
     /// The commit then depends on each of those values, and on there being no other child.
     pub fn list(&self, path: impl AsRef<str>) -> Operation<'static, BTreeMap<String, Bytes>> {
-        let path = parse_path(path);
-        let transaction = self.clone();
-        Operation::new(self.client(), async move { transaction.children(&path?).await })
+        self.list_as(path.as_ref(), |_, children| Ok(children))
     }
 
     /// Writes a value like [`Service::put`], when the transaction commits.
@@ -243,43 +243,58 @@ impl Transaction {
         Ok(())
     }
 
-    /// Makes the commit depend on this instance still having the znode of `registration`. To depend
-    /// on the registration of another instance, [`get`](Self::get) its path.
+    /// Makes the commit depend on this instance still having the znode of `registration`, whatever
+    /// its value. This is a read, so it must be awaited. To depend on the registration of another
+    /// instance, [`get`](Self::get) its path.
     ///
     /// # Errors
     ///
     /// Fails with [`OpError::NoNode`] while that znode is missing, and with [`Error::NameTaken`] if
     /// someone else has its path.
     pub fn require(&self, registration: &Registration) -> Operation<'static, ()> {
-        let registration = registration.newest_znode();
+        let (path, czxid) = registration.newest_znode();
         let transaction = self.clone();
-        Operation::new(self.client(), async move {
-            let (path, czxid) = registration;
-            match transaction.stored(&path).await? {
-                Some(znode) if znode.czxid == czxid => Ok(()),
-                Some(_) => Err(Error::NameTaken { path }),
-                None => Err(RequestError::Op(OpError::NoNode { path }).into()),
-            }
-        })
+        Operation::new(self.client(), async move { transaction.require_znode(path, czxid).await })
     }
 
-    pub(super) fn client(&self) -> &Client {
+    fn client(&self) -> &Client {
         &self.service.client
     }
 
-    /// Returns the value at `path` after the writes so far.
-    pub(super) async fn value(&self, path: &Path) -> Result<Option<Bytes>, Error> {
-        // A transaction that has replaced a value does not depend on the earlier one.
-        let is_replaced = self.state()?.writes.replaces(path);
-        let stored = if is_replaced { None } else { self.stored(path).await? };
-        Ok(self.state()?.writes.apply(path, stored.map(|znode| znode.data)))
+    /// Reads the value at `path` as the writes before this call have left it, and converts it.
+    pub(super) fn get_as<T: 'static>(
+        &self,
+        path: &str,
+        convert: fn(&Path, Option<Bytes>) -> Result<T, Error>,
+    ) -> Operation<'static, T> {
+        let read =
+            parse_path(path).and_then(|path| Ok((self.state()?.writes.effect_on(&path), path)));
+        let transaction = self.clone();
+        Operation::new(self.client(), async move {
+            let (effect, path) = read?;
+            let stored = if effect.keeps_value() { transaction.stored(&path).await? } else { None };
+            convert(&path, effect.apply(stored.map(|znode| znode.data)))
+        })
     }
 
-    /// Returns the children of `path` after the writes so far.
-    pub(super) async fn children(&self, path: &Path) -> Result<BTreeMap<String, Bytes>, Error> {
-        let mut children = self.stored_children(path).await?;
-        self.state()?.writes.apply_to_children(path, &mut children);
-        Ok(children)
+    /// Like [`get_as`](Self::get_as), for the children of `path`.
+    pub(super) fn list_as<T: 'static>(
+        &self,
+        path: &str,
+        convert: fn(&Path, BTreeMap<String, Bytes>) -> Result<T, Error>,
+    ) -> Operation<'static, T> {
+        let read =
+            parse_path(path).and_then(|path| Ok((self.state()?.writes.effects_below(&path), path)));
+        let transaction = self.clone();
+        Operation::new(self.client(), async move {
+            let (effects, path) = read?;
+            let mut children = transaction.stored_children(&path).await?;
+            for (name, effect) in effects {
+                let data = effect.apply(children.remove(&name));
+                children.extend(data.map(|data| (name, data)));
+            }
+            convert(&path, children)
+        })
     }
 
     fn state(&self) -> Result<MutexGuard<'_, State>, Error> {
@@ -317,16 +332,23 @@ impl Transaction {
             let mut guards = reads.guards();
             let checks = guards.split_off(guards.len().min(Txn::GUARDS_MAX - 1));
             let txn = Txn::all(checks.into_iter().map(Op::Check).chain(writes)).lasting();
-            let result = attempts.commit(guards.into_iter().fold(txn, Txn::guard)).await;
-            // The closure knows its writes by their paths, and not by their positions.
-            result.map_err(|error| match error {
-                Error::Request(RequestError::Op(OpError::InTxn { cause, .. })) => {
-                    RequestError::Op(*cause).into()
-                }
-                error => error,
-            })
+            let txn = guards.into_iter().fold(txn, Txn::guard);
+            let size = txn.guards().len() + txn.ops().count();
+            attempts.commit(txn).await.map_err(|error| explain(error, size))
         })
     }
+}
+
+/// Restates the refusal of a commit, which has `size` reads and writes, in the closure's terms.
+fn explain(error: Error, size: usize) -> Error {
+    let (Error::Request(_), Some(cause)) = (&error, error.op_cause()) else { return error };
+    if let OpError::Limit { limit: LimitName::ResultBytes | LimitName::Operations, .. } = cause {
+        let allowed = "about 8000 under the default limits, or fewer with long paths: split the \
+                       transaction";
+        return Error::invalid("number of reads and writes of a transaction", size, allowed);
+    }
+    // The closure knows its writes by their paths, and not by their positions.
+    RequestError::Op(cause.clone()).into()
 }
 
 impl fmt::Debug for Transaction {

@@ -27,6 +27,8 @@ pub(super) struct Reads {
     znodes: BTreeMap<Path, Option<Stored>>,
     /// The pzxid of each listed znode, or `None` if it has no children.
     listed: BTreeMap<Path, Option<Zxid>>,
+    /// The czxid of each znode that must exist, whatever its value.
+    required: BTreeMap<Path, Zxid>,
     /// A path that could no longer be read from the snapshot.
     pub(super) expired: Option<Path>,
 }
@@ -35,7 +37,7 @@ pub(super) struct Reads {
 #[derive(Clone)]
 pub(super) struct Stored {
     pub(super) data: Bytes,
-    pub(super) czxid: Zxid,
+    czxid: Zxid,
     mzxid: Zxid,
 }
 
@@ -62,7 +64,9 @@ impl Reads {
             };
             Guard { path, check }
         });
-        lists.chain(znodes).collect()
+        let required = self.required.into_iter();
+        let required = required.map(|(path, czxid)| Guard { path, check: Check::Czxid(czxid) });
+        required.chain(lists).chain(znodes).collect()
     }
 
     /// Makes `snapshot` that of the transaction, unless it has one. Returns the one that it has.
@@ -98,6 +102,36 @@ impl Transaction {
         if let Some(znode) = self.state()?.reads.znodes.get(path) {
             return Ok(znode.clone());
         }
+        let znode = self.read_znode(path).await?;
+        self.state()?.reads.record(path.clone(), znode.clone())?;
+        Ok(znode)
+    }
+
+    /// Checks that the znode at `path` has this `czxid`, in the snapshot and at the commit.
+    pub(super) async fn require_znode(&self, path: Path, czxid: Zxid) -> Result<(), Error> {
+        let found = self.read_znode(&path).await?;
+        let reads = &mut self.state()?.reads;
+        if reads.snapshot.is_some_and(|(_, zxid)| zxid < czxid) {
+            // The next run sees the znode.
+            reads.expired = Some(path.clone());
+        }
+        match found {
+            Some(znode) if znode.czxid == czxid => {
+                reads.required.insert(path, czxid);
+                Ok(())
+            }
+            // The closure may go on, and its writes then depend on this result.
+            Some(znode) => {
+                reads.record(path.clone(), Some(znode)).and(Err(Error::NameTaken { path }))
+            }
+            None => {
+                reads.record(path.clone(), None)?;
+                Err(RequestError::Op(OpError::NoNode { path }).into())
+            }
+        }
+    }
+
+    async fn read_znode(&self, path: &Path) -> Result<Option<Stored>, Error> {
         // A second round is needed only if a concurrent read has set the snapshot meanwhile.
         loop {
             let snapshot = self.state()?.reads.snapshot;
@@ -108,9 +142,7 @@ impl Transaction {
             let znode = Stored::of(scan.next().await.ok_or_else(too_old)??);
 
             let read = (scan.lineage(), scan.zxid());
-            let mut state = self.state()?;
-            if state.reads.adopt(read) == read {
-                state.reads.record(path.clone(), znode.clone())?;
+            if self.state()?.reads.adopt(read) == read {
                 return Ok(znode);
             }
         }

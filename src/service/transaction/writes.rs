@@ -14,7 +14,9 @@ pub(super) struct Writes {
 }
 
 /// The result of the writes so far for one znode.
-enum Effect {
+#[derive(Clone)]
+pub(super) enum Effect {
+    None,
     /// The operation at `index` is its last put.
     Put {
         index: usize,
@@ -53,31 +55,36 @@ impl Writes {
         self.effects.insert(path, Effect::Deleted);
     }
 
-    /// Returns whether the value at `path` no longer depends on the stored one.
-    pub(super) fn replaces(&self, path: &Path) -> bool {
-        !matches!(self.effects.get(path), None | Some(Effect::Parent))
+    pub(super) fn effect_on(&self, path: &Path) -> Effect {
+        self.effects.get(path).cloned().unwrap_or(Effect::None)
     }
 
-    /// Returns the value at `path` after the writes, given the `stored` one.
-    pub(super) fn apply(&self, path: &Path, stored: Option<Bytes>) -> Option<Bytes> {
-        match self.effects.get(path) {
-            None => stored,
-            Some(Effect::Put { data, .. }) => Some(data.clone()),
-            Some(Effect::Deleted) => None,
-            Some(Effect::Parent) => Some(stored.unwrap_or_default()),
-            Some(Effect::NewParent) => Some(Bytes::new()),
-        }
-    }
-
-    pub(super) fn apply_to_children(&self, parent: &Path, children: &mut BTreeMap<String, Bytes>) {
-        for path in self.effects.keys().filter(|path| path.parent().as_ref() == Some(parent)) {
-            if let Some(data) = self.apply(path, children.remove(path.name())) {
-                children.insert(path.name().to_owned(), data);
-            }
-        }
+    /// Returns the effects on the children of `parent`, by name.
+    pub(super) fn effects_below(&self, parent: &Path) -> Vec<(String, Effect)> {
+        let effects = self.effects.iter();
+        let children = effects.filter(|(path, _)| path.parent().as_ref() == Some(parent));
+        children.map(|(path, effect)| (path.name().to_owned(), effect.clone())).collect()
     }
 
     pub(super) fn into_ops(self) -> Vec<Op> {
         self.ops
+    }
+}
+
+impl Effect {
+    /// Returns whether the value still depends on the stored one.
+    pub(super) fn keeps_value(&self) -> bool {
+        matches!(self, Self::None | Self::Parent)
+    }
+
+    /// Returns the value after the writes, given the `stored` one.
+    pub(super) fn apply(self, stored: Option<Bytes>) -> Option<Bytes> {
+        match self {
+            Self::None => stored,
+            Self::Put { data, .. } => Some(data),
+            Self::Deleted => None,
+            Self::Parent => Some(stored.unwrap_or_default()),
+            Self::NewParent => Some(Bytes::new()),
+        }
     }
 }

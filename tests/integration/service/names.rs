@@ -1,5 +1,7 @@
 //! Registrations with a name.
 
+use std::cell::OnceCell;
+
 use quorate::{
     Error, Service,
     client::LeaseState,
@@ -31,6 +33,19 @@ fn a_name_has_one_holder() {
         sim.wait(first.update("updated")).unwrap();
         assert_eq!(sim.wait(rival.living("/nodes")).unwrap().latest(), ["updated"]);
         assert_eq!(write_as(&mut sim, &service, &first), Ok(()));
+
+        // A new value is no conflict, and a registration after the first read needs another run.
+        let late = OnceCell::new();
+        let result = sim.wait(service.transact(async |tx| {
+            tx.require(&first).await?;
+            first.update("again").await?;
+            if late.get().is_none() {
+                late.set(service.register_as("/late", "").await?).unwrap();
+            }
+            tx.require(late.get().unwrap()).await?;
+            tx.put("/written", "")
+        }));
+        assert_eq!(result, Ok(()));
 
         drop(first);
         let again = sim.wait(service.register_as("/nodes/n1", "again")).unwrap();

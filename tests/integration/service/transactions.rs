@@ -123,12 +123,15 @@ fn a_transaction_sees_its_own_writes() {
         }
         let list = async |tx: &Transaction| try_join(tx.list("/a"), tx.get("/a/new/b")).await;
         let inside = sim.wait(service.transact(async |tx| {
+            let earlier = try_join(tx.get("/a/deleted"), tx.list("/a"));
             tx.delete("/a/deleted")?;
             tx.delete("/a/renewed")?;
             for name in ["/a/parent/b", "/a/renewed/b", "/a/new/b"] {
                 tx.put(name, vec![0; 600_000])?;
                 tx.put(name, "new")?;
             }
+            let (data, children) = earlier.await?;
+            assert_eq!((data, children.get("deleted").cloned()), (value("old"), value("old")));
             list(&tx).await
         }));
         let expected = [("kept", "old"), ("new", ""), ("parent", "old"), ("renewed", "")];
@@ -180,6 +183,10 @@ fn a_thousand_reads_are_checked_and_the_limit_is_named() {
         let read = async |tx: Transaction| try_join(tx.list("/many"), tx.get("/count")).await;
         let error = sim.wait(service.transact(read)).unwrap_err().to_string();
         assert!(error.contains("8193") && error.contains("at most 8192"), "{error}");
+        let write =
+            async |tx: Transaction| (0..12_000).try_for_each(|at| tx.put(format!("/{at}"), ""));
+        let error = sim.wait(service.transact(write)).unwrap_err().to_string();
+        assert!(error.contains("12000") && error.contains("split the transaction"), "{error}");
     });
 }
 
@@ -210,6 +217,44 @@ fn a_slow_transaction_is_not_starved_by_fast_ones() {
         sim.run_for(SECOND);
         assert!(commits.get() > before + 10);
     });
+}
+
+#[test]
+fn a_transaction_with_priority_delays_only_the_writers_of_its_tables() {
+    for may_lock in [true, false] {
+        on_member_and_remote(|mut sim| {
+            let (service, other) = (sim.service(sim.local), sim.service(sim.peer));
+            if !may_lock {
+                let locks = path("/quorate-updates");
+                sim.wait(service.put(&locks, "")).unwrap();
+                sim.wait(service.client().set_acl(&locks, acl_without(Rights::CREATE), None))
+                    .unwrap();
+            }
+            let longest_wait = Rc::new(Cell::new(Duration::ZERO));
+            let rival = if may_lock { &other } else { &service };
+            let writers = [(rival, "/a/x"), (rival, "/b/y"), (&other, "/c/z"), (&service, "/d/z")];
+            let _writers = writers.map(|(service, name)| {
+                let (service, longest_wait) = (service.clone(), Rc::clone(&longest_wait));
+                sim.spawn(async move {
+                    loop {
+                        let start = service.now();
+                        service.transact(async |tx| add(&tx, name, 1).await).await.unwrap();
+                        if name.ends_with('z') {
+                            longest_wait.set(longest_wait.get().max(service.now() - start));
+                        }
+                    }
+                })
+            });
+            let slow = service.transact(async |tx| {
+                let sum = number(&tx, "/a/x").await? + number(&tx, "/b/y").await?;
+                service.sleep(2 * SECOND).await?;
+                tx.put("/sum", sum.to_string())
+            });
+            assert_eq!(sim.wait(slow), Ok(()));
+            sim.run_for(SECOND);
+            assert!(longest_wait.get() < SECOND, "{longest_wait:?}");
+        });
+    }
 }
 
 #[test]
@@ -340,7 +385,7 @@ fn a_typed_mirror_reports_a_bad_value_and_keeps_the_last_good_one() {
             error => panic!("{error}"),
         };
         assert_eq!(bad_path(sim.wait(mirror.changed()).unwrap_err()), "/limits/never");
-        assert!(mirror.values().is_empty());
+        assert!(mirror.values().is_empty() && matches!(mirror.error(), Some(Error::Behind { .. })));
         assert_eq!(sim.wait(mirror.changed()).unwrap()[0].kind, Created);
         let list = async |tx: Transaction| tx.list_json::<u32>("/limits").await;
         assert_eq!(bad_path(sim.wait(service.transact(list)).unwrap_err()), "/limits/never");
