@@ -17,7 +17,7 @@ from pathlib import Path
 
 import sandbox
 from control_plane import ControlPlane, until
-from kubelet import Kubelet
+from kubelet import Kubelet, Pod
 
 DEPLOY = Path(__file__).resolve().parents[2] / "docs/deploy"
 ISOLATE = "setpriv --pdeathsig KILL unshare --net --mount --pid --mount-proc --kill-child"
@@ -26,7 +26,7 @@ SECRET = "0123456789abcdef" * 2
 
 
 class Release:
-    def __init__(self, plane, logs):
+    def __init__(self, plane: ControlPlane, logs: Path) -> None:
         self.plane = plane
         self.notes = ""
         self.run("kubectl", "create", "namespace", NAMESPACE)
@@ -37,29 +37,29 @@ class Release:
         self.acknowledged = {}
         self.is_writing = True
 
-    def run(self, *command):
+    def run(self, *command: str) -> str:
         result = self.plane.run(*command)
         assert result.returncode == 0, f"{command}: {result.stderr}"
         return result.stdout
 
-    def helm(self, founders, tag, learners=1):
+    def helm(self, founders: int, tag: str, learners: int = 1) -> None:
         values = f"replicaCount={founders},persistence.enabled=true,persistence.learners={learners}"
         values += f",image.repository=orders,secret.value={SECRET},shutdownDelaySeconds=1"
         options = [f"--set={values}", f"--set-string=image.tag={tag}", "-n", NAMESPACE]
         self.notes = self.run("helm", "upgrade", "--install", "orders", DEPLOY / "chart", *options)
 
-    def pod(self, name):
+    def pod(self, name: str) -> Pod:
         return next((pod for pod in self.kubelet.running() if pod.name == name), None)
 
-    def await_ready(self, count):
-        def is_complete():
+    def await_ready(self, count: int) -> None:
+        def is_complete() -> bool:
             assert not self.kubelet.failures, "\n".join(self.kubelet.failures)
             pods = self.kubelet.running()
             return len(pods) == count and all(pod.is_ready for pod in pods)
 
         until(f"{count} pods are ready", is_complete)
 
-    def follow_note(self, word, drop=""):
+    def follow_note(self, word: str, drop: str = "") -> None:
         """Runs the `kubectl exec` of the notes that has `word`, without the text `drop`."""
         [line] = [line for line in self.notes.splitlines() if word in line and "exec" in line]
         words = shlex.split(line.replace(drop, ""))
@@ -67,18 +67,18 @@ class Release:
         result = self.pod(words[end - 1]).execute(*words[end + 1 :])
         assert result.returncode == 0, f"{line}: {result.stderr}"
 
-    def update(self, seconds=120):
+    def update(self, seconds: int = 120) -> bool:
         """Returns whether the script has replaced all outdated founders."""
         script = [DEPLOY / "update-founders.sh", "orders", "--namespace", NAMESPACE]
         return self.plane.run("env", f"TIMEOUT_SECONDS={seconds}", *script).returncode == 0
 
-    def quorate(self, *arguments):
+    def quorate(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         addresses = ",".join(pod.address for pod in self.kubelet.running()) or "127.0.0.1:1"
         command = [sandbox.PROGRAMS / "quorate", "--connect", addresses]
         command += ["--secret-file", self.secret, *arguments]
         return subprocess.run(command, capture_output=True, text=True)
 
-    def write(self):
+    def write(self) -> None:
         number = 0
         while self.is_writing:
             number += 1
@@ -86,7 +86,7 @@ class Release:
                 self.acknowledged[str(number)] = time.monotonic()
             time.sleep(0.1)
 
-    def check(self, step, voters):
+    def check(self, step: str, voters: int) -> None:
         """Checks the voters and the writes, and prints the longest pause since the last check."""
         written = len(self.acknowledged)
         until("a further write", lambda: len(self.acknowledged) > written + 1)
@@ -101,7 +101,7 @@ class Release:
         print(f"ok {step}: {len(acknowledged)} writes, longest pause {pause:.1f} s", flush=True)
 
 
-def operate(release):
+def operate(release: Release) -> None:
     release.helm(3, "1")
     until("three founders and a learner run", lambda: len(release.kubelet.running()) == 4)
     time.sleep(8)
@@ -148,7 +148,7 @@ def operate(release):
     release.is_writing = False
 
 
-def main():
+def main() -> None:
     if "--isolated" not in sys.argv:
         command = [*ISOLATE.split(), sys.executable, "-B", *sys.argv, "--isolated"]
         os.execvp(command[0], command)

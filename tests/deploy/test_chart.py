@@ -513,7 +513,7 @@ class Chart(unittest.TestCase):
         file = self.plane.directory / "manifest.yaml"
 
         def apply(name: str, chart: Path, lease: str) -> str:
-            values = f"--set=image.repository=shop,image.tag=v1,replicaCount=0,cluster.lease={lease}"
+            values = f"--set=image.repository=a,image.tag=v1,replicaCount=0,cluster.lease={lease}"
             file.write_text(self.run_client("helm", "template", name, str(chart), values))
             return self.plane.kubectl("apply", "-f", str(file)).stderr
 

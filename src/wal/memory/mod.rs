@@ -156,7 +156,6 @@ impl MemoryFs {
     /// ```
     /// # use std::{path::Path, sync::Arc};
     /// # use quorate::{ClusterId, NodeId, internal::{Keep, MemoryFs, open_wal}, wal::WalError};
-    /// use quorate::{ClusterId, NodeId, internal::{Keep, MemoryFs, open_wal}, wal::WalError};
     /// # let (cluster, node) = (ClusterId::named("orders"), NodeId::new(1).expect("from 1 on"));
     /// let disk = MemoryFs::new();
     /// disk.record();

@@ -92,6 +92,18 @@ impl Scene {
                 format!("{run} writes per run; up to {handover} per [handover]({TURNS})")
             }
             "wait for N instances" => self.barrier(),
+            "change several znodes" => {
+                let swap = async |tx: quorate::service::Transaction| {
+                    let [a, b] = [tx.get("/a").await?, tx.get("/b").await?];
+                    tx.put("/a", b.unwrap_or_default())?;
+                    tx.put("/b", a.unwrap_or_default())
+                };
+                let cost = self.cost(|| service.transact(swap));
+                format!(
+                    "{} reads and {} write per attempt, for two znodes",
+                    cost.reads, cost.writes
+                )
+            }
             "read, modify and write" => {
                 // Both znodes are created first, so that only their updates are measured.
                 self.wait(service.put("/a", "x"));
