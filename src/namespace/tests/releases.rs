@@ -130,3 +130,19 @@ fn writes_that_differ_in_one_field_have_different_fingerprints() {
         }
     }
 }
+
+#[test]
+fn only_the_next_version_replaces_the_list_of_voters_from_0_10_on() {
+    for (release, expected) in [(Release::V0_9, [0; 5]), (Release::V0_10, [0, 1, 1, 1, 4])] {
+        let mut fixture = under(release, parameters());
+        let mut writes = 0..;
+        let winners = [2, 1, 1, 3, 2].map(|version| {
+            let write = writes.next().unwrap();
+            let addresses = [write.to_string()].into();
+            let list = crate::op::VoterList { addresses, version, ..Default::default() };
+            fixture.ns.apply(Command::SetVoterList { origin: origin(write), list: list.into() });
+            fixture.ns.voter_list().addresses.first().map_or(0, |write| write.parse().unwrap())
+        });
+        assert_eq!(winners, expected, "{release}");
+    }
+}

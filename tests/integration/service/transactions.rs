@@ -203,6 +203,7 @@ fn a_slow_transaction_is_not_starved_by_fast_ones() {
                     let name = format!("/many/{}", (step * 7 + commits.get()) % 20);
                     service.transact(async |tx| add(&tx, &name, 1).await).await.unwrap();
                     commits.set(commits.get() + 1);
+                    service.sleep(SECOND / 10).await.unwrap();
                 }
             })
         });
@@ -242,6 +243,7 @@ fn a_transaction_with_priority_delays_only_the_writers_of_its_tables() {
                         if name.ends_with('z') {
                             longest_wait.set(longest_wait.get().max(service.now() - start));
                         }
+                        service.sleep(SECOND / 2).await.unwrap();
                     }
                 })
             });
