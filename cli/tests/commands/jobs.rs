@@ -408,3 +408,17 @@ fn a_short_wait_does_not_sit_out_a_cluster_that_is_down() {
     assert_eq!(patient.try_wait().expect("it is a child"), None);
     assert_eq!(patient.wait().expect("it is a child").code(), Some(5));
 }
+
+#[test]
+fn lead_exits_if_its_secret_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = fixtures::cluster::Founders::new("orders", 1, folder.path());
+    let secret = quorate::tcp::ClusterSecret::new("0123456789abcdef").unwrap();
+    let member = cluster.founder(0).secret(secret).start().unwrap();
+    member.ready().wait().unwrap();
+    let file = folder.path().join("secret");
+    std::fs::write(&file, "fedcba9876543210").unwrap();
+    let mut command = crate::server::quorate();
+    command.args(["--connect", &cluster.addresses()[0], "--secret-file"]).arg(file);
+    assert_exit(&command.args(["lead", "/job", "--", "true"]).output().unwrap(), 5, "secret");
+}

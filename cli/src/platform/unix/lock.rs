@@ -178,20 +178,23 @@ impl Lead {
         self.run.warn_of_short_ttl();
         // This checks `--name`. In the loop, its error would be retried for ever.
         self.run.service(client.clone())?;
-        // So would wrong credentials. A cluster that is down is waited for.
-        let status = client.status().wait_timeout(CREDENTIALS_TIMEOUT);
-        if let Some(Err(error @ Error::Submit(SubmitError::NotAuthenticated { .. }))) = status {
-            return Err(error.into());
-        }
         let mut last_reason = String::new();
         let mut failures = Failures::default();
         while !signals.is_stopping() {
+            // This is answered before the first request of the term, however slow the link is.
+            let mut status = client.status();
             let reason = match self.term(&client, &mut signals, &mut failures) {
                 _ if signals.is_stopping() => break,
                 Ok(Exit::Exited(status)) => format!("the command exited ({status})"),
                 Ok(Exit::Lost) => "lost leadership; the command was terminated".to_owned(),
                 Err(failure) => failure.to_string(),
             };
+            // A cluster that is down is waited for, but no retry corrects wrong credentials.
+            if let Some(Err(error @ Error::Submit(SubmitError::NotAuthenticated { .. }))) =
+                status.try_take()
+            {
+                return Err(error.into());
+            }
             if reason != last_reason {
                 print::note(format_args!("{reason}; retrying"));
                 last_reason = reason;
@@ -543,5 +546,3 @@ const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The time for which `lead` waits for a member's verdict on its credentials before it goes on.
-const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(1);
