@@ -16,9 +16,9 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 fi
 
 tree=$PWD
-newest_rules=$(sed -n 's/.* NEWEST_RULES: Self = Self::V\([0-9]*\)_\([0-9]*\);$/\1.\2/p' src/release.rs)
+newest_rules=$(sed -n 's/.* NEWEST_RULES: Self = Self::V\([0-9]*\)_\([0-9]*\);$/\1.\2/p' src/base/release.rs)
 if [ -z "$newest_rules" ]; then
-    echo "cannot find the value of NEWEST_RULES in src/release.rs" >&2
+    echo "cannot find the value of NEWEST_RULES in src/base/release.rs" >&2
     exit 1
 fi
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")

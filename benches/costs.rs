@@ -1,4 +1,4 @@
-//! Measures the units of work that the simulator charges for, in `src/cost.rs`.
+//! Measures the units of work that the simulator charges for, in `src/base/cost.rs`.
 //!
 //! `cargo bench --bench costs` runs one host without a disk or a network, on this thread. Each
 //! price is the median of several runs of an operation that consists almost only of that unit.

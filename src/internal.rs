@@ -49,10 +49,31 @@ use std::{collections::BTreeSet, io};
 #[cfg(feature = "driver")]
 use crate::client::{Client, Completion};
 #[cfg(feature = "wal")]
-pub use crate::wal::{
+pub use crate::storage::wal::{
     fs::{Fs, FsFile, OsFs},
     memory::{Fault, Keep, MemoryFs, Unsynced},
     names::is_store_file,
+};
+#[cfg(feature = "wal")]
+use crate::{
+    base::id::ClusterId,
+    core::node::Restored,
+    storage::wal::{Wal, WalError, WalOptions},
+};
+pub use crate::{
+    base::mutant::Mutant,
+    core::{
+        namespace::{Replica, snapshot::label::BackupLabel},
+        node::{reporting::elections::Election, snapshot::transfer::BackupSummary},
+    },
+};
+use crate::{
+    base::{
+        config::ConfigBuilder,
+        id::NodeId,
+        op::{Acl, Child, List, Txn},
+    },
+    core::node::{Image, Status},
 };
 #[cfg(feature = "driver")]
 pub use crate::{
@@ -60,25 +81,8 @@ pub use crate::{
         gateway::Gateway,
         state::gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
     },
-    disk::log::Log,
-    request::{ClientKind, ClientLoad, ClientLoads, Load},
-};
-use crate::{
-    config::ConfigBuilder,
-    id::NodeId,
-    node::{Image, Status},
-    op::{Acl, Child, List, Txn},
-};
-#[cfg(feature = "wal")]
-use crate::{
-    id::ClusterId,
-    node::Restored,
-    wal::{Wal, WalError, WalOptions},
-};
-pub use crate::{
-    mutant::Mutant,
-    namespace::{Replica, snapshot::label::BackupLabel},
-    node::{reporting::elections::Election, snapshot::transfer::BackupSummary},
+    core::request::{ClientKind, ClientLoad, ClientLoads, Load},
+    storage::disk::log::Log,
 };
 
 /// Opens a log on any file system.
@@ -121,7 +125,7 @@ pub fn cluster_name(status: &Status) -> Option<&str> {
 
 /// Returns whether every release that can run the member's cluster reads a [`BackupLabel`].
 pub fn has_backup_labels(status: &Status) -> bool {
-    status.release >= crate::release::Release::V0_10
+    status.release >= crate::base::release::Release::V0_10
 }
 
 /// Makes a scan with data return the ACLs too.
@@ -156,7 +160,7 @@ pub fn lasting(txn: Txn) -> Txn {
 
 /// Keeps a client from moving to members at other addresses than the given ones.
 #[cfg(feature = "tcp")]
-pub fn pinned(connect: crate::tcp::Connect) -> crate::tcp::Connect {
+pub fn pinned(connect: crate::transport::tcp::Connect) -> crate::transport::tcp::Connect {
     connect.pinned()
 }
 
@@ -180,26 +184,26 @@ pub fn gateway(client: &Client, wake: impl Fn() + Send + Sync + 'static) -> Gate
 
 /// Sets the address under which the peers know this member.
 #[cfg(feature = "tcp")]
-pub fn set_own_address(transport: &crate::tcp::TcpHandle, address: String) {
+pub fn set_own_address(transport: &crate::transport::tcp::TcpHandle, address: String) {
     transport.set_own_address(address);
 }
 
 /// Returns whether `text` has the form `host:port`.
 #[cfg(feature = "tcp")]
 pub fn is_address(text: &str) -> bool {
-    crate::config::address::is_address(text)
+    crate::base::config::address::is_address(text)
 }
 
 /// Returns whether a secret begins with a byte order mark, which an editor may have added.
 #[cfg(feature = "tcp")]
-pub fn has_byte_order_mark(secret: &crate::tcp::ClusterSecret) -> bool {
+pub fn has_byte_order_mark(secret: &crate::transport::tcp::ClusterSecret) -> bool {
     secret.has_byte_order_mark()
 }
 
 /// Skips the check that this member's own certificate has a member's name.
 #[cfg(feature = "tls-no-provider")]
 pub fn with_unknown_own_name(
-    certificates: crate::tls::MemberCertificates,
-) -> crate::tls::MemberCertificates {
+    certificates: crate::transport::tls::MemberCertificates,
+) -> crate::transport::tls::MemberCertificates {
     certificates.with_unknown_own_name()
 }

@@ -1,14 +1,14 @@
 # The crates build as their manifests and the manual say, outside this checkout too.
 
-# Checks that src/proto.rs matches the schema. The generator writes into a copy of the tree.
+# Checks that src/base/proto.rs matches the schema. The generator writes into a copy of the tree.
 generated() {
     local copy=$output/generated
     copy_tree "$copy"
-    rm "$copy/src/proto.rs"
+    rm "$copy/src/base/proto.rs"
     (cd "$copy" && cargo run --quiet --manifest-path tools/protogen/Cargo.toml --target-dir ../protogen)
-    rustfmt --edition 2024 "$copy/src/proto.rs"
-    if ! diff -u src/proto.rs "$copy/src/proto.rs"; then
-        echo "src/proto.rs differs from proto/quorate.proto: run tools/protogen and commit" >&2
+    rustfmt --edition 2024 "$copy/src/base/proto.rs"
+    if ! diff -u src/base/proto.rs "$copy/src/base/proto.rs"; then
+        echo "src/base/proto.rs differs from proto/quorate.proto: run tools/protogen and commit" >&2
         return 1
     fi
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Record, State};
-use crate::id::Lineage;
+use crate::base::id::Lineage;
 
 /// Parses `input` as a record.
 ///

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use super::input::Input;
 use crate::{
     ClusterId, Config, NodeId, Now, Path, Zxid,
-    disk::Disk,
-    node::{CallId, Event, Fence, Node},
-    op::{Op, Txn},
-    store::MemoryStore,
+    base::op::{Op, Txn},
+    core::node::{CallId, Event, Fence, Node},
+    storage::{disk::Disk, store::MemoryStore},
 };
 
 pub(super) fn run(data: &[u8]) {

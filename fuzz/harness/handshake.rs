@@ -26,8 +26,8 @@ pub(super) const GREETING: Reader = Reader {
 /// its certificate.
 pub(super) fn greeting(data: &[u8]) {
     // This panics if the bytes pass as a proof of the cluster's secret.
-    crate::tcp::read_handshake(data);
-    let subject = crate::tls::subject(&CertificateDer::from(data));
+    crate::transport::tcp::read_handshake(data);
+    let subject = crate::transport::tls::subject(&CertificateDer::from(data));
     // Escapes and the names of attributes make the text longer than its encoding. The factor is a
     // loose bound on that growth.
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
@@ -35,7 +35,7 @@ pub(super) fn greeting(data: &[u8]) {
 
 /// Returns real certificates, and handshakes whose proofs are for another secret.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let certificates = CertificateDer::pem_slice_iter(include_bytes!("../../src/tls/subjects.pem"));
+    let certificates = CertificateDer::pem_slice_iter(include_bytes!("../../src/transport/tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());
-    certificates.chain(crate::tcp::handshake_seeds()).collect()
+    certificates.chain(crate::transport::tcp::handshake_seeds()).collect()
 }

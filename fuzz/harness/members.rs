@@ -13,17 +13,21 @@ use bytes::Bytes;
 
 use super::samples::{NODE, cluster, create_txn};
 use crate::{
-    config::{Config, Limits},
-    id::{Boot, NodeId, StoreId},
-    node::{
-        Caller, Node, Read, ReadOp, Request, Restored, RestoredSnapshot, SnapshotWrite, Ticket,
-        Write,
+    base::{
+        config::{Config, Limits},
+        id::{Boot, NodeId, StoreId},
+        op::Identities,
+        path::Path,
+        time::Now,
     },
-    op::Identities,
-    path::Path,
-    request::Consistency,
-    time::Now,
-    wire::{Frame, HardState, LogEntry},
+    core::{
+        node::{
+            Caller, Node, Read, ReadOp, Request, Restored, RestoredSnapshot, SnapshotWrite, Ticket,
+            Write,
+        },
+        request::Consistency,
+        wire::{Frame, HardState, LogEntry},
+    },
 };
 
 /// The cluster.

@@ -81,7 +81,7 @@ pub const TARGETS: &[Target] = &[
     #[cfg(feature = "tcp")]
     target("anchor", anchor_fuzzing::run, anchor_fuzzing::seeds, (4_000, 100)),
     target("calls", calls::run, calls::seeds, (160, 400)),
-    target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
+    target("model", crate::core::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, quorate_dev))]
     target("cluster", fault_schedule::cluster, fault_schedule::seeds, (12, 200)),

@@ -15,10 +15,12 @@ use super::{
     protos,
 };
 use crate::{
-    consensus::{Consensus, ConsensusFault, MembershipChange, Options, RestoredLog},
-    node::Node,
-    time::Now,
-    wire::{EntryKind, HardState, LogEntry, SnapshotMeta},
+    base::time::Now,
+    core::{
+        consensus::{Consensus, ConsensusFault, MembershipChange, Options, RestoredLog},
+        node::Node,
+        wire::{EntryKind, HardState, LogEntry, SnapshotMeta},
+    },
 };
 
 /// Checks that consensus and a node either start and run, or return an error, for any hard state,

@@ -10,9 +10,9 @@ use super::readers::{OPS_BYTES, Reader, Reading};
 #[cfg(any(test, fuzzing))]
 use crate::zookeeper::{ConnectResponse, ReplyHeader, Response, samples::responses};
 use crate::{
+    base::id::{Lineage, Secret, SessionId},
     client::{Error, GatewayAnswer},
-    id::{Lineage, Secret, SessionId},
-    node::Attachment,
+    core::node::Attachment,
     zookeeper::{
         ConnectRequest, Connection, ConnectionOptions, OpCode, Request, Watches, samples::requests,
     },

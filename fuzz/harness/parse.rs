@@ -9,10 +9,12 @@ use super::samples::{
     real_snapshot, sealed, snapshot_of,
 };
 use crate::{
-    command::{CommandBatch, Entry},
-    namespace::{Decoder, Namespace},
-    path::Path,
-    wire::{FRAME_BYTES_MAX, Frame},
+    base::path::Path,
+    core::{
+        command::{CommandBatch, Entry},
+        namespace::{Decoder, Namespace},
+        wire::{FRAME_BYTES_MAX, Frame},
+    },
 };
 
 /// Decodes the input as a frame's kind and body, inside a valid header.

@@ -13,9 +13,11 @@ use super::{
     samples,
 };
 use crate::{
-    id::Incarnation,
-    node::{Request, Status},
-    wire::{Body, Frame, FrameError, RaftMessage},
+    base::id::Incarnation,
+    core::{
+        node::{Request, Status},
+        wire::{Body, Frame, FrameError, RaftMessage},
+    },
 };
 
 /// Sends mutated messages to a member in any role of a running cluster of three. Nothing may panic,

@@ -15,14 +15,18 @@ use super::samples::{
     open, populated, real_snapshot, real_store, sealed, snapshot_of, stored,
 };
 use crate::{
-    command::{Command, CommandBatch, Entry, KEEP_ALIVES_MAX, KeepAlive},
-    config::TXN_OPS_MAX,
-    id::{Origin, Secret, SessionId},
-    namespace::{Decoder, Namespace},
-    op::{CreateMode, Identities, Op, Txn},
-    path::Path,
-    wal::{Fs, MemoryFs},
-    wire::{Body, FRAME_BYTES_MAX, Frame, Pin},
+    base::{
+        config::TXN_OPS_MAX,
+        id::{Origin, Secret, SessionId},
+        op::{CreateMode, Identities, Op, Txn},
+        path::Path,
+    },
+    core::{
+        command::{Command, CommandBatch, Entry, KEEP_ALIVES_MAX, KeepAlive},
+        namespace::{Decoder, Namespace},
+        wire::{Body, FRAME_BYTES_MAX, Frame, Pin},
+    },
+    storage::wal::{Fs, MemoryFs},
 };
 
 /// A decoder of untrusted input.

@@ -4,11 +4,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::readers::{OPS_BYTES, Reader, Reading};
 use crate::{
-    config::TXN_OPS_MAX,
-    op::{Identities, Op, Txn},
-    path::Path,
-    remote::{ClientMessage, ClientPayload},
-    request::Request,
+    base::{
+        config::TXN_OPS_MAX,
+        op::{Identities, Op, Txn},
+        path::Path,
+    },
+    core::{
+        remote::{ClientMessage, ClientPayload},
+        request::Request,
+    },
 };
 
 /// The decoder of the frames that a member gets from its clients, for the test that measures
@@ -33,7 +37,7 @@ fn read(frame: Bytes) -> Reading {
 /// Returns a sample of every message of the protocol.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     // Each line has a name, and a message in hexadecimal.
-    let lines = include_str!("../../src/remote/protocol/version_6.txt").lines();
+    let lines = include_str!("../../src/core/remote/protocol/version_6.txt").lines();
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()
@@ -53,7 +57,7 @@ fn dense(bytes: usize) -> Bytes {
 /// Checks that both sides tolerate any input, and that decoded messages round-trip.
 #[cfg(any(test, fuzzing))]
 pub(super) fn remote(data: &[u8]) {
-    use crate::{
+    use crate::core::{
         namespace::ScanPage,
         remote::{ServerMessage, ServerPayload},
         request::ReadOutcome,
@@ -94,15 +98,21 @@ pub(super) fn remote(data: &[u8]) {
 
 /// Returns a client with pending requests of every kind.
 #[cfg(any(test, fuzzing))]
-fn busy() -> crate::remote::Link {
+fn busy() -> crate::core::remote::Link {
     use std::time::Duration;
 
     use crate::{
-        id::{Lineage, Secret, SessionId, Zxid},
-        op::Filter,
-        remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
-        request::{
-            Attachment, Caller, Consistency, Read, ReadOp, Seq, SessionEndpoint as _, Watch,
+        base::{
+            id::{Lineage, Secret, SessionId, Zxid},
+            op::Filter,
+        },
+        core::{
+            remote::{
+                Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
+            },
+            request::{
+                Attachment, Caller, Consistency, Read, ReadOp, Seq, SessionEndpoint as _, Watch,
+            },
         },
     };
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };

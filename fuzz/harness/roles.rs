@@ -8,9 +8,11 @@ use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use super::members::{Disk, Members, Recording, id};
 use crate::{
-    id::{Incarnation, NodeId},
-    node::Request,
-    wire::{Body, Frame},
+    base::id::{Incarnation, NodeId},
+    core::{
+        node::Request,
+        wire::{Body, Frame},
+    },
 };
 
 /// The history that put a member in its role, and the state that its peers reached without it.
@@ -116,7 +118,7 @@ const VOTE: u32 = 6;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Role;
+    use crate::core::node::Role;
 
     #[test]
     #[ignore = "slow"]

@@ -11,20 +11,24 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    command::{Command, Entry},
-    config::Config,
-    consensus::MembershipChange,
-    id::{Boot, ClusterId, Incarnation, NodeId, Origin, Secret, SessionId, StoreId, Zxid},
-    namespace::{Encoder, Frozen, Namespace},
-    node::{Restored, Write},
-    op::{Check, ChildRange, CreateMode, Guard, Identities, List, Op, Txn},
-    path::Path,
-    release::Release,
-    wal::{Fs, MemoryFs, Wal, WalError, WalOptions},
-    wire::{
-        Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, DurablePromise, EntryKind, Forward,
-        Frame, HardState, Hello, LogEntry, Opening, Pin, RaftMessage, Refusal,
+    base::{
+        config::Config,
+        id::{Boot, ClusterId, Incarnation, NodeId, Origin, Secret, SessionId, StoreId, Zxid},
+        op::{Check, ChildRange, CreateMode, Guard, Identities, List, Op, Txn},
+        path::Path,
+        release::Release,
     },
+    core::{
+        command::{Command, Entry},
+        consensus::MembershipChange,
+        namespace::{Encoder, Frozen, Namespace},
+        node::{Restored, Write},
+        wire::{
+            Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, DurablePromise, EntryKind,
+            Forward, Frame, HardState, Hello, LogEntry, Opening, Pin, RaftMessage, Refusal,
+        },
+    },
+    storage::wal::{Fs, MemoryFs, Wal, WalError, WalOptions},
 };
 
 pub(super) fn cluster() -> ClusterId {
@@ -97,8 +101,8 @@ pub(super) fn bodies() -> [Body; 20] {
         Body::ChangeAsk(ChangeAsk { change, term: 2, number: 2, force: true }),
         Body::ChangeRefused { context: [3; 16], why: Some(why) },
         Body::TransferAsk { to: NODE, term: 2, number: 3 },
-        Body::PeerProbe(crate::wire::PeerProbe {
-            lineage: crate::id::Lineage::from_bytes([1; 16]),
+        Body::PeerProbe(crate::core::wire::PeerProbe {
+            lineage: crate::base::id::Lineage::from_bytes([1; 16]),
             is_response: false,
             is_restored: true,
             is_joining: false,
@@ -304,7 +308,7 @@ pub(super) fn damage(fs: &MemoryFs, edits: &[u8]) {
 
 /// The directory of the store.
 pub(super) const DIRECTORY: &str = "/log";
-pub(super) const HEADER_BYTES: usize = crate::wire::HEADER_BYTES;
+pub(super) const HEADER_BYTES: usize = crate::core::wire::HEADER_BYTES;
 pub(super) const NODE: NodeId = match NodeId::new(1) {
     Some(id) => id,
     None => panic!("1 is an id"),

@@ -19,8 +19,7 @@ use super::{
     schedule_entries, system_time, upcoming_times,
 };
 use crate::{
-    id::Zxid,
-    op::Stat,
+    base::{id::Zxid, op::Stat},
     service::operating::{RESUME, Run},
 };
 

@@ -14,9 +14,11 @@ use super::{
     samples::{DIRECTORY, damage, open, real_store},
 };
 use crate::{
-    node::Write,
-    wal::{Fs, MemoryFs, NUMBER_END, WalError},
-    wire::{HardState, LogEntry},
+    core::{
+        node::Write,
+        wire::{HardState, LogEntry},
+    },
+    storage::wal::{Fs, MemoryFs, NUMBER_END, WalError},
 };
 
 /// Checks that a mutated store either opens with a prefix of its entries, or reports the damage.

@@ -14,12 +14,14 @@ use super::{
     packets::{framed, hello, round_trips},
 };
 use crate::{
+    base::{
+        config::Config,
+        id::{ClusterId, Secret},
+        time::Now,
+    },
     client::{Gateway, GatewayEvent},
-    config::Config,
+    core::node::Restored,
     driver::{Host, Inbox, Log, MemoryNetwork},
-    id::{ClusterId, Secret},
-    node::Restored,
-    time::Now,
     zookeeper::{
         ConnectResponse, Connection, ConnectionOptions, OpCode, Response, Watches,
         samples::requests,

@@ -1,10 +1,10 @@
 //! The result of a read, and the decoders that turn an endpoint's `Output` into a typed result.
 
-pub(crate) use crate::session::written::written;
+pub(crate) use crate::core::session::written::written;
 use crate::{
+    base::id::Zxid,
     client::{Error, completion::Promise},
-    id::Zxid,
-    request::{Output, ReadOutcome},
+    core::request::{Output, ReadOutcome},
 };
 
 /// The result of a read.

@@ -9,6 +9,11 @@ use std::{mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::{LeaseId, Secret, Zxid},
+        op::{Identities, Txn},
+        path::Path,
+    },
     client::{
         Lease, Session, SessionKey, Watcher,
         answer::Reply,
@@ -21,12 +26,11 @@ use crate::{
             session::SessionCell,
         },
     },
-    id::{LeaseId, Secret, Zxid},
-    op::{Identities, Txn},
-    path::Path,
-    recipes::{Layout, contender::OwnZnode, layout::ContenderRole},
-    remote::{ConnectionEvent, RemoteQueue},
-    request::{Read, Request, Watch, WatchId},
+    core::{
+        recipes::{Layout, contender::OwnZnode, layout::ContenderRole},
+        remote::{ConnectionEvent, RemoteQueue},
+        request::{Read, Request, Watch, WatchId},
+    },
 };
 
 /// A call from a handle. The host fills every promise in it.

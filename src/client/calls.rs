@@ -64,7 +64,7 @@ macro_rules! calls {
         /// Atomically deletes a range of a znode's children, with their descendants. See
         /// [`Op::DeleteRange`] for the size limit.
         #[doc(alias("delete_prefix", "DeleteRange"))]
-        pub fn delete_range(&self, range: $crate::op::ChildRange) -> Completion<Written> {
+        pub fn delete_range(&self, range: $crate::base::op::ChildRange) -> Completion<Written> {
             self.txn(Txn::new(Op::DeleteRange(range)))
         }
 
@@ -80,7 +80,7 @@ macro_rules! calls {
         /// finish it.
         pub fn delete_in_steps(
             &self,
-            range: $crate::op::ChildRange,
+            range: $crate::base::op::ChildRange,
         ) -> Completion<$crate::client::Deletion> {
             let handle = self.clone();
             let deletion = $crate::client::Deletion::of_range(range, move |txn| handle.txn(txn));
@@ -273,12 +273,12 @@ macro_rules! calls {
     };
 }
 
-/// Returns a function that takes one kind of [`ReadOutcome`](crate::request::ReadOutcome) from an
+/// Returns a function that takes one kind of [`ReadOutcome`](crate::core::request::ReadOutcome) from an
 /// answer.
 macro_rules! pick {
     ($variant:ident $fields:tt => $value:expr) => {
         |answer| match answer.outcome {
-            $crate::request::ReadOutcome::$variant $fields => Some($value),
+            $crate::core::request::ReadOutcome::$variant $fields => Some($value),
             _ => None,
         }
     };

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{Error, NodeGone, state::gate::UnreadRefusal},
-    request::RequestError,
-    task::{LoopThread, Task, block_on, wake},
+    core::request::RequestError,
+    sys::task::{LoopThread, Task, block_on, wake},
 };
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).

@@ -5,10 +5,12 @@
 //! The caller supplies `submit`, so the same code serves a client, a session, a service and a term.
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{ChildRange, LimitName, Op, OpError, Outcome, Txn},
+        path::Path,
+    },
     client::{Completion, Error, Written},
-    id::Zxid,
-    op::{ChildRange, LimitName, Op, OpError, Outcome, Txn},
-    path::Path,
 };
 
 /// The result of a deletion that may take several transactions.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{Completion, Shared, call::Call},
-    platform::system::THREADS_RUN_AT_EXIT,
+    sys::platform::system::THREADS_RUN_AT_EXIT,
 };
 
 /// The remote clients of this process. Some may have been dropped.

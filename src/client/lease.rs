@@ -15,16 +15,18 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::LeaseId,
+        mutant::Mutant,
+        op::{CreateMode, LeaseStat, Op, Owned, Txn},
+        path::{Path, PathPrefix},
+    },
     client::{
         Client, Completion, Session, Shared, States, Written, calls::pick, state::expiry::Expiry,
         states::Observable,
     },
-    id::LeaseId,
-    mutant::Mutant,
-    op::{CreateMode, LeaseStat, Op, Owned, Txn},
-    path::{Path, PathPrefix},
-    request::{Consistency, ReadOp},
-    task::Subscription,
+    core::request::{Consistency, ReadOp},
+    sys::task::Subscription,
 };
 
 /// A lease, which is kept alive while any clone of this handle exists. It also keeps its session

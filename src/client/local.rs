@@ -7,12 +7,14 @@
 use std::fmt;
 
 use crate::{
+    base::id::NodeId,
     client::{Error, completion::Promise},
-    id::NodeId,
-    namespace::{Past, View},
-    node::{Image, Node, Status},
-    remote::NO_VIEW,
-    request::{Caller, ClientLoads, SubmitError},
+    core::{
+        namespace::{Past, View},
+        node::{Image, Node, Status},
+        remote::NO_VIEW,
+        request::{Caller, ClientLoads, SubmitError},
+    },
 };
 
 /// A call that the member answers at once, without the log. A remote client forwards every kind but

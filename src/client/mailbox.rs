@@ -26,8 +26,8 @@ use crate::{
         local::LocalCall,
         state::gate::RefusalGate,
     },
-    node::{CertificateExpiry, Status},
-    task::{HostSignal, Work},
+    core::node::{CertificateExpiry, Status},
+    sys::task::{HostSignal, Work},
 };
 
 /// The bounded queue of calls. It outlives a host, so handles keep working when their member
@@ -203,7 +203,7 @@ impl Mailbox {
 
     #[cfg(feature = "zookeeper")]
     pub(crate) fn set_logger(&self, logger: Option<slog::Logger>) {
-        let logger = logger.map(crate::task::guarded_logger);
+        let logger = logger.map(crate::sys::task::guarded_logger);
         // Dropping a logger may flush it, which must not happen under the lock.
         let _previous = mem::replace(&mut self.state.lock().logger, logger);
     }
@@ -427,9 +427,9 @@ fn is_withheld(call: &Call) -> bool {
 mod tests {
     use super::*;
     use crate::{
+        base::op::Identities,
         client::Completion,
-        op::Identities,
-        request::{Caller, Consistency, Output, Read, ReadOp},
+        core::request::{Caller, Consistency, Output, Read, ReadOp},
     };
 
     const WHY: Error = Error::PlaceLost;

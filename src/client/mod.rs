@@ -47,6 +47,12 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        config::Limits,
+        id::{LeaseId, NodeId, Secret, Zxid},
+        op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
+        path::{Path, PathPrefix},
+    },
     client::{
         answer::{done, found, written},
         call::Call,
@@ -54,14 +60,12 @@ use crate::{
         completion::{Decode, Promise},
         local::LocalCall,
     },
-    config::Limits,
-    id::{LeaseId, NodeId, Secret, Zxid},
-    namespace::{Past, View},
-    node::{Image, Status},
-    op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
-    path::{Path, PathPrefix},
-    request::{Caller, ClientLoads, Consistency, Read, ReadOp, Request, RequestError, Watch},
-    task::HostSignal,
+    core::{
+        namespace::{Past, View},
+        node::{Image, Status},
+        request::{Caller, ClientLoads, Consistency, Read, ReadOp, Request, RequestError, Watch},
+    },
+    sys::task::HostSignal,
 };
 
 pub use answer::Answer;
@@ -81,10 +85,10 @@ pub use state::{session::SessionKey, stream::Changes};
 pub use states::States;
 pub use watcher::Watcher;
 
-pub(crate) use crate::session::NodeGone;
+pub(crate) use crate::core::session::NodeGone;
 pub use crate::{
-    session::{Error, written::Written},
-    task::Clock,
+    core::session::{Error, written::Written},
+    sys::task::Clock,
 };
 
 /// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
@@ -451,7 +455,7 @@ impl Client {
     /// Returns the timeout of a call that consists of several requests. It is the request timeout
     /// plus 5 %, so that a request's more precise error arrives first.
     pub(crate) fn call_timeout(&self) -> Duration {
-        crate::time::with_margin(*self.shared.request_timeout.lock())
+        crate::base::time::with_margin(*self.shared.request_timeout.lock())
     }
 
     /// Returns the time at which a call of the application times out, if it begins at `since`.
@@ -517,7 +521,7 @@ impl Client {
     #[cfg(feature = "tcp")]
     pub(crate) fn on_node<T: Send + 'static>(
         &self,
-        run: impl FnOnce(&mut crate::node::Node) -> T + Send + 'static,
+        run: impl FnOnce(&mut crate::core::node::Node) -> T + Send + 'static,
     ) -> Completion<T> {
         let call = |promise| LocalCall::on_node(local::NO_MEMBER, promise, |node| Ok(run(node)));
         self.request(identity, |promise| Call::Local(call(promise)))

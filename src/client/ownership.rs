@@ -15,15 +15,12 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    base::{id::Zxid, op::Guard, path::Path},
     client::{
         Client, LeaseState, Session, States, state::session::SessionCell, states::Observable,
     },
-    id::Zxid,
-    op::Guard,
-    path::Path,
-    recipes::contender::OwnZnode,
-    session::contenders::Standing,
-    task::{Notify, Subscription},
+    core::{recipes::contender::OwnZnode, session::contenders::Standing},
+    sys::task::{Notify, Subscription},
 };
 
 /// The state of a contender, from joining its queue until it has left. It keeps neither the

@@ -17,7 +17,7 @@ use crate::{
         Client, Completion, Error,
         state::services::{Closing, Shutdown},
     },
-    task::{self, Task},
+    sys::task::{self, Task},
 };
 
 impl Client {

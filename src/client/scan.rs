@@ -17,14 +17,18 @@ use std::{
 };
 
 use crate::{
+    base::{
+        id::{Lineage, Zxid},
+        op::{Child, List, Stat},
+    },
     client::{
         Client, Completion, Error, answer::found, call::Call, completion::Decode,
         streams::impl_stream,
     },
-    id::{Lineage, Zxid},
-    namespace::ScanPage,
-    op::{Child, List, Stat},
-    request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
+    core::{
+        namespace::ScanPage,
+        request::{Caller, Consistency, Output, Read, ReadOp, ReadOutcome},
+    },
 };
 
 /// The znodes that a [`List`] selects, all from one snapshot. See [`Client::scan`].
@@ -39,7 +43,7 @@ use crate::{
 /// page is due first: 2 s after a first page, or 10 s after a later one. A member without the
 /// snapshot, such as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`](crate::op::OpError::ScanExpired) in these cases:
+/// The scan fails with [`OpError::ScanExpired`](crate::base::op::OpError::ScanExpired) in these cases:
 ///
 /// - Its snapshot must be rebuilt, and more than 10,000 changes have followed it, or the history no
 ///   longer reaches back to it.

@@ -14,6 +14,11 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::{LeaseId, SessionId, Zxid},
+        op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
+        path::{Path, PathPrefix},
+    },
     client::{
         Acquire, Answer, Client, Completion, Error, Lease, LeaseState, SessionKey, States, Watcher,
         Written,
@@ -25,12 +30,11 @@ use crate::{
         state::session::SessionCell,
         states::Observable,
     },
-    id::{LeaseId, SessionId, Zxid},
-    namespace::{Past, View},
-    op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
-    path::{Path, PathPrefix},
-    request::{Caller, Consistency, Detach, Output, Read, ReadOp, Watch},
-    task::Subscription,
+    core::{
+        namespace::{Past, View},
+        request::{Caller, Consistency, Detach, Output, Read, ReadOp, Watch},
+    },
+    sys::task::Subscription,
 };
 
 /// A session, which is kept alive while any clone of this handle exists.

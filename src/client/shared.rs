@@ -16,6 +16,10 @@ use parking_lot::Mutex;
 use slog::Logger;
 
 use crate::{
+    base::{
+        config::{Config, default_logger},
+        id::{Lineage, Zxid},
+    },
     client::{
         NodeGone,
         mailbox::Mailbox,
@@ -29,10 +33,8 @@ use crate::{
             writes::WriteQueues,
         },
     },
-    config::{Config, default_logger},
-    id::{Lineage, Zxid},
-    namespace::View,
-    task::{Clock, Executor, HostSignal, Notify, Timers, guarded_logger},
+    core::namespace::View,
+    sys::task::{Clock, Executor, HostSignal, Notify, Timers, guarded_logger},
 };
 
 /// The state that the handles of a node share with its host.

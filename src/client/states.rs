@@ -14,7 +14,7 @@ use std::{
 
 use crate::{
     client::{Client, LeaseState},
-    task::Subscription,
+    sys::task::Subscription,
 };
 
 /// Something that has a [`LeaseState`].

@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Client, Completion, Error};
 use crate::{
-    collections::CollectOrdered,
-    config::address::{host_if_port_0, is_address, normalize},
-    op::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, VoterChange, VoterList},
-    release::Release,
-    request::{Consistency, ReadOp, Request, SubmitError},
+    base::{
+        collections::CollectOrdered,
+        config::address::{host_if_port_0, is_address, normalize},
+        op::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, VoterChange, VoterList},
+        release::Release,
+    },
+    core::request::{Consistency, ReadOp, Request, SubmitError},
 };
 
 impl Client {

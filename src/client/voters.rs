@@ -4,9 +4,11 @@ use std::{num::NonZeroU64, time::Duration};
 
 use super::{Client, Completion, Error};
 use crate::{
-    id::NodeId,
-    node::Status,
-    request::{Consistency, MembershipError, ReadOp, RequestError},
+    base::id::NodeId,
+    core::{
+        node::Status,
+        request::{Consistency, MembershipError, ReadOp, RequestError},
+    },
 };
 
 impl Client {

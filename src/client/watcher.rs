@@ -15,8 +15,7 @@ use crate::{
         mailbox::Mailbox,
         state::stream::{Delivery, Stream},
     },
-    namespace::View,
-    request::WatchId,
+    core::{namespace::View, request::WatchId},
 };
 
 /// A watch, which yields every change after its [`view`](Self::view), in order and without gaps.

@@ -3,7 +3,7 @@
 use std::{task::Waker, time::Duration};
 
 use super::{ClientHost, Host, Inbox, Turn, Woken};
-use crate::time::Now;
+use crate::base::time::Now;
 
 /// A [`Host`] or a [`ClientHost`], so that servers and workers can share one loop.
 ///

@@ -9,9 +9,9 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
 use crate::{
-    node::Garbage,
-    task::HostSignal,
-    wal::{Chore, ChoreDone},
+    core::node::Garbage,
+    storage::wal::{Chore, ChoreDone},
+    sys::task::HostSignal,
 };
 
 /// A task that is slow and not urgent.

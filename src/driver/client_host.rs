@@ -9,19 +9,23 @@ use slog::Logger;
 
 use super::loop_waker::LoopWaker;
 use crate::{
+    base::{
+        config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
+        id::{ClusterId, NodeId},
+        time::Now,
+    },
     client::{Client, Shared},
-    config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
+    core::{
+        node::Message,
+        remote::{ClientChannels, LinkOptions},
+        wire::FRAME_BYTES_MAX,
+    },
     driver::{
         HostContext, Inbox, LinkLoop, SystemClock, Turn, Woken,
         clock::{TurnClock, simulated_now},
         random::RandomSource,
     },
-    id::{ClusterId, NodeId},
-    node::Message,
-    remote::{ClientChannels, LinkOptions},
-    task::{Clock, HOST_SLEEP_MAX},
-    time::Now,
-    wire::FRAME_BYTES_MAX,
+    sys::task::{Clock, HOST_SLEEP_MAX},
 };
 
 /// A remote client that the application drives with the same loop as a [`Host`](super::Host). It
@@ -270,7 +274,7 @@ impl ClientHost {
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn link(&self) -> &crate::remote::Link {
+    pub(crate) fn link(&self) -> &crate::core::remote::Link {
         &self.link_loop.link
     }
 
@@ -317,7 +321,7 @@ const SPREADING_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariant::assert_detected;
+    use crate::base::invariant::assert_detected;
 
     #[test]
     fn broken_invariants_are_detected() {

@@ -14,9 +14,11 @@ use parking_lot::Mutex;
 use slog::Logger;
 
 use crate::{
-    platform::system::monotonic,
-    task::{Clock, Pauses},
-    time::Now,
+    base::time::Now,
+    sys::{
+        platform::system::monotonic,
+        task::{Clock, Pauses},
+    },
 };
 
 /// The system's monotonic and wall clocks, used for ticks and by client handles.

@@ -6,11 +6,11 @@
 use std::{fmt, sync::Arc};
 
 #[cfg(feature = "sim")]
-use crate::task::Clock;
+use crate::sys::task::Clock;
 use crate::{
+    base::op::Identities,
     client::{Client, Shared},
     driver::{Inbox, SystemClock, probes::Permission},
-    op::Identities,
 };
 
 /// The state that the successive hosts of a member share, so that handles work across them.

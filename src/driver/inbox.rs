@@ -14,19 +14,17 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::{
+    base::{config::MEMBERS_MAX, id::NodeId, op::Identities},
+    client::mailbox::{Calls, Mailbox},
+    core::wire::ReportMessage,
+    driver::server::{ClientPacket, Route},
+    sys::task::{HostSignal, Work},
+};
 #[cfg(feature = "tcp")]
 use crate::{
     client::call::Call,
-    remote::{ConnectionEvent, RemoteQueue},
-};
-use crate::{
-    client::mailbox::{Calls, Mailbox},
-    config::MEMBERS_MAX,
-    driver::server::{ClientPacket, Route},
-    id::NodeId,
-    op::Identities,
-    task::{HostSignal, Work},
-    wire::ReportMessage,
+    core::remote::{ConnectionEvent, RemoteQueue},
 };
 
 /// The bounded queue through which a host receives frames from its transport and requests from its
@@ -386,7 +384,7 @@ mod tests {
         let peer = NodeId::new(2).expect("not 0");
         for nonce in 0..=MEMBERS_MAX as u64 {
             let report = ReportMessage {
-                cluster: crate::id::ClusterId::named("test"),
+                cluster: crate::base::id::ClusterId::named("test"),
                 nonce,
                 asked_at: Duration::ZERO,
                 response: Some((peer, None)),

@@ -11,16 +11,21 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    base::time::with_margin,
     client::{
         Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall, mailbox::Calls,
         state::writes::WriteQueue,
     },
-    dispatch::{Dispatcher, Entropy},
-    driver::{HostContext, handle_loop::HandleLoop},
-    node::{Image, Status},
-    remote::{Link, LinkEvent, LinkOptions, NO_VIEW},
-    request::{AdminRequest, ClientLoads, SubmitError, Ticket},
-    time::with_margin,
+    core::{
+        node::{Image, Status},
+        remote::{Link, LinkEvent, LinkOptions, NO_VIEW},
+        request::{AdminRequest, ClientLoads, SubmitError, Ticket},
+    },
+    driver::{
+        HostContext,
+        dispatch::{Dispatcher, Entropy},
+        handle_loop::HandleLoop,
+    },
 };
 
 /// A client's handles, and the link that serves them.

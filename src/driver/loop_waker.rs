@@ -3,7 +3,7 @@
 use std::{task::Waker, time::Duration};
 
 use super::Turn;
-use crate::task::HostSignal;
+use crate::sys::task::HostSignal;
 
 /// The waker that is armed between two turns, if the application has set one.
 #[derive(Debug, Default)]

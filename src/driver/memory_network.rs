@@ -6,10 +6,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    collections::SmallMap,
+    base::{collections::SmallMap, id::NodeId},
+    core::node::Message,
     driver::{Inbox, MadeFor, Transport},
-    id::NodeId,
-    node::Message,
 };
 
 /// A network that connects the hosts of one process, and can simulate partitions.

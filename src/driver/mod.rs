@@ -11,6 +11,7 @@ mod client_host;
 mod clock;
 mod context;
 mod disk;
+pub(crate) mod dispatch;
 mod handle_loop;
 mod host;
 mod inbox;
@@ -65,5 +66,5 @@ pub use transport::{Link, Traffic};
 #[cfg(feature = "tcp")]
 pub(crate) use transport::{NameProbes, Sockets};
 
-pub(crate) use crate::disk::log::Log;
-pub use crate::disk::log::Storage;
+pub(crate) use crate::storage::disk::log::Log;
+pub use crate::storage::disk::log::Storage;

@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use crate::{
+    base::id::NodeId,
     client::mailbox::Mailbox,
+    core::{
+        node::{Node, Ready, Write},
+        request::SubmitError,
+    },
     driver::Transport,
-    id::NodeId,
-    node::{Node, Ready, Write},
-    request::SubmitError,
-    task::Clock,
+    sys::task::Clock,
 };
 
 #[derive(Debug)]

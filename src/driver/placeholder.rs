@@ -9,17 +9,21 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Shared, call::Call, mailbox::Calls},
-    config::Config,
-    driver::{HostContext, handle_loop::HandleLoop},
-    id::{Boot, StoreId},
-    node::{Node, OpenError, Restored, Waiting},
-    remote::{
-        ClientMessage, ClientPayload, ConnectionEvent, MemberState, PROTOCOL_VERSION,
-        ServerMessage, ServerPayload,
+    base::{
+        config::Config,
+        id::{Boot, StoreId},
+        time::Now,
     },
-    request::{AdminRequest, RequestError},
-    time::Now,
+    client::{Shared, call::Call, mailbox::Calls},
+    core::{
+        node::{Node, OpenError, Restored, Waiting},
+        remote::{
+            ClientMessage, ClientPayload, ConnectionEvent, MemberState, PROTOCOL_VERSION,
+            ServerMessage, ServerPayload,
+        },
+        request::{AdminRequest, RequestError},
+    },
+    driver::{HostContext, handle_loop::HandleLoop},
 };
 
 /// An endpoint that responds in place of a node.

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::dispatch::Entropy;
+use crate::driver::dispatch::Entropy;
 
 /// The operating system's source, or one that the application supplies. Clones share their state.
 #[derive(Clone, Default)]
@@ -26,7 +26,7 @@ impl RandomSource {
     pub(super) fn bytes(&self) -> Result<[u8; 16], String> {
         match &self.0 {
             Some(generate) => Ok(generate.lock()()),
-            None => crate::random::bytes(),
+            None => crate::sys::random::bytes(),
         }
     }
 
@@ -55,7 +55,7 @@ impl RandomSource {
                 if let Some(draw) = unused.pop() {
                     return Ok(draw);
                 }
-                let batch: [u8; 256] = crate::random::bytes()?;
+                let batch: [u8; 256] = crate::sys::random::bytes()?;
                 unused.extend(batch.chunks(16).filter_map(|draw| <[u8; 16]>::try_from(draw).ok()));
             }
         })

@@ -6,12 +6,12 @@ use std::{io, sync::atomic::Ordering};
 use crate::driver::{HostContext, HostSequence, PlaceholderEndpoint};
 use crate::{
     client::{Client, Completion},
+    core::node::Ended,
     driver::{
         Host,
         disk::ClosedFlag,
         run_loop::{RunLoop, Threads},
     },
-    node::Ended,
 };
 
 /// A running member: a thread that turns its [`Host`] and serves its sockets, one that writes its

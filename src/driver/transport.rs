@@ -10,10 +10,10 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
+    base::id::{ClusterId, NodeId},
+    core::node::{Findings, Message, Peer},
     driver::Inbox,
-    id::{ClusterId, NodeId},
-    net::LoopHandle,
-    node::{Findings, Message, Peer},
+    sys::net::LoopHandle,
 };
 
 /// A carrier of frames to other members.

@@ -9,7 +9,10 @@ use super::{
     rescue::Rescue,
     settings::Settings,
 };
-use crate::{mutant::Mutant, node::bootstrap_check::listening_period, remote::STAGGER};
+use crate::{
+    base::mutant::Mutant,
+    core::{node::bootstrap_check::listening_period, remote::STAGGER},
+};
 
 /// The check of a store whose node has not started yet.
 #[derive(Debug)]

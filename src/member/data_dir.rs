@@ -11,10 +11,10 @@ use std::{
 
 use super::settings::node_id;
 use crate::{
+    base::id::{ClusterId, NodeId},
+    core::node::Restored,
     driver::Log,
-    id::{ClusterId, NodeId},
-    node::Restored,
-    wal::{self, Fs, FsFile, Wal, WalError, WalOptions},
+    storage::wal::{self, Fs, FsFile, Wal, WalError, WalOptions},
 };
 
 /// A data directory, on the real file system or on that of the simulator.
@@ -360,7 +360,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::wal::{Fault, Keep, MemoryFs};
+    use crate::storage::wal::{Fault, Keep, MemoryFs};
 
     #[test]
     fn a_removed_store_replaces_the_previous_one_and_no_other() {

@@ -6,7 +6,7 @@
 
 use std::{fmt::Write as _, iter, time::Duration};
 
-use crate::{
+use crate::base::{
     collections::{self, SmallMap},
     config::address::is_address,
     id::{Lineage, NodeId},

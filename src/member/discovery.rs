@@ -12,13 +12,15 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    collections::CollectOrdered,
-    id::{Lineage, NodeId},
-    node::bootstrap_check::{
+    base::{
+        collections::CollectOrdered,
+        id::{Lineage, NodeId},
+    },
+    core::node::bootstrap_check::{
         BootstrapApproval, BootstrapCheck, BootstrapWait, CheckOptions, Name, ProcessId,
         ReportedState, listening_period,
     },
-    tcp::ProbeError,
+    transport::tcp::ProbeError,
 };
 
 /// The next step of an instance without data.

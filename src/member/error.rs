@@ -6,12 +6,14 @@ use thiserror::Error;
 
 use super::Unhealthy;
 use crate::{
-    config::{ConfigError, RecoveryWait},
+    base::{
+        config::{ConfigError, RecoveryWait},
+        path::PathError,
+    },
+    core::node::Ended,
     driver::HostError,
-    node::Ended,
-    path::PathError,
-    tcp::TcpError,
-    wal::WalError,
+    storage::wal::WalError,
+    transport::tcp::TcpError,
 };
 
 /// The reason why an instance failed to start, or has stopped.

@@ -20,15 +20,14 @@ use super::{
     runtime::Signal,
 };
 use crate::{
+    base::{id::NodeId, mutant::Mutant},
     client::Client,
+    core::node::{NotReady, Status, Waiting},
     driver::{
         Health, Unhealthy,
         probes::{Permission, RESPONSE_TIMEOUT, shared_check::SharedCheck, stopping},
     },
-    id::NodeId,
-    mutant::Mutant,
-    node::{NotReady, Status, Waiting},
-    tcp::TcpHandle,
+    transport::tcp::TcpHandle,
 };
 
 /// # Health

@@ -11,12 +11,14 @@ use prost::Message as _;
 
 use super::directory::{LOCATIONS_MAX, Location};
 use crate::{
-    collections::CollectOrdered,
-    id::{Lineage, NodeId},
-    item::put_delimited,
-    node::Status,
-    proto,
-    tcp::PROBE_BYTES_MAX,
+    base::{
+        collections::CollectOrdered,
+        id::{Lineage, NodeId},
+        item::put_delimited,
+        proto,
+    },
+    core::node::Status,
+    transport::tcp::PROBE_BYTES_MAX,
 };
 
 /// The part of an instance's lifecycle that its peers see. The numbers are those on the wire.

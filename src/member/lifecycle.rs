@@ -8,7 +8,7 @@ use super::{
     repair::Repair,
     rescue::{Rescue, RescueError},
 };
-use crate::id::Lineage;
+use crate::base::id::Lineage;
 
 /// The state of an instance.
 #[derive(Debug)]

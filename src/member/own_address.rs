@@ -11,7 +11,7 @@ use super::{
     peers::{Peers, Responder},
     settings::Settings,
 };
-use crate::{
+use crate::base::{
     collections::{self, SmallMap},
     id::NodeId,
     mutant::Mutant,

@@ -8,10 +8,12 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::introduction::{InstanceStage, Introduction};
 use crate::{
-    collections::{self, CollectOrdered, SmallMap, SmallMapExt},
-    id::NodeId,
-    node::bootstrap_check::RECENT,
-    tcp::ProbeError,
+    base::{
+        collections::{self, CollectOrdered, SmallMap, SmallMapExt},
+        id::NodeId,
+    },
+    core::node::bootstrap_check::RECENT,
+    transport::tcp::ProbeError,
 };
 
 /// The error of a probe that a process has answered before it has read its data directory.
@@ -376,7 +378,7 @@ const IN_FLIGHT_MAX: usize = 60;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Lineage;
+    use crate::base::id::Lineage;
 
     /// Returns the time that is `seconds` after the start.
     fn at(seconds: u64) -> Duration {

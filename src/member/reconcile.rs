@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{collections::CollectOrdered, config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
+use crate::base::{collections::CollectOrdered, config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
 
 /// One change of the membership or of the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

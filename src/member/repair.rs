@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::introduction::Introduction;
-use crate::{
+use crate::base::{
     collections::{SmallMap, SmallMapExt},
     id::Lineage,
 };

@@ -14,9 +14,8 @@ use super::{
     rescue_request::{Requester, RescueRequest},
 };
 use crate::{
-    id::NodeId,
-    mutant::Mutant,
-    node::{Status, Waiting},
+    base::{id::NodeId, mutant::Mutant},
+    core::node::{Status, Waiting},
 };
 
 /// The reason why a rescue was refused. Nothing has changed.
@@ -370,9 +369,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::Config,
-        id::{Boot, ClusterId, Lineage, StoreId},
-        node::{MemberEntry, Node, Restored},
+        base::{
+            config::Config,
+            id::{Boot, ClusterId, Lineage, StoreId},
+        },
+        core::node::{MemberEntry, Node, Restored},
     };
 
     const LINEAGE: Lineage = Lineage::from_bytes([1; 16]);

@@ -16,7 +16,7 @@ use super::{
     data_dir::{DataDir, RESCUED},
     rescue::RescueError,
 };
-use crate::{collections::CollectOrdered, wal::WalError};
+use crate::{base::collections::CollectOrdered, storage::wal::WalError};
 
 /// The rescues that were requested through the file, and whose outcome is not reported yet.
 #[derive(Debug, Default)]

@@ -24,11 +24,11 @@ use super::{
     instance::Instance,
 };
 use crate::{
-    collections::CollectOrdered,
+    base::collections::CollectOrdered,
+    core::node::Ended,
     driver::{HostSequence, SystemClock, numbered::take_founding_request},
-    node::Ended,
-    task::guarded,
-    tcp::TcpHandle,
+    sys::task::guarded,
+    transport::tcp::TcpHandle,
 };
 
 /// A message to the thread.

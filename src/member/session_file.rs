@@ -14,11 +14,10 @@ use std::{
 use slog::{Logger, info, warn};
 
 use crate::{
+    base::id::{Secret, SessionId},
     client::{Client, SessionKey},
-    id::{Secret, SessionId},
-    platform,
     service::Service,
-    task::guarded_logger,
+    sys::{platform, task::guarded_logger},
 };
 
 /// Closes the session of a dead predecessor in the background, and records the sessions of

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
+use crate::base::{
     collections::CollectOrdered,
     config::RecoveryWait,
     id::{ClusterId, NodeId},

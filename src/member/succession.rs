@@ -19,19 +19,22 @@ use super::{
     data_dir::{DataDir, InstanceStore, RESCUED},
 };
 use crate::{
+    base::{
+        collections::CollectOrdered,
+        config::Config,
+        id::{Lineage, NodeId},
+        op::{CreateMode, reserved},
+        path::Path,
+        time::Now,
+    },
     client::{Client, Completion, Error, Written},
-    collections::CollectOrdered,
-    config::Config,
-    driver::probes::reserved::ReservedZnodes,
-    driver::{Host, Inbox, Log, MemoryNetwork},
-    id::{Lineage, NodeId},
-    node::{Ended, Status},
-    op::{CreateMode, reserved},
-    path::Path,
+    core::{
+        node::{Ended, Status},
+        wire::HardState,
+    },
+    driver::{Host, Inbox, Log, MemoryNetwork, probes::reserved::ReservedZnodes},
     service::Followed,
-    time::Now,
-    wal::WalError,
-    wire::HardState,
+    storage::wal::WalError,
 };
 
 /// The contents of the file `RESCUED`.

@@ -6,10 +6,10 @@ use parking_lot::Mutex;
 
 use super::{Builder, Member, MemberError, POLL_INTERVAL, Transition, builder::InProcess};
 use crate::{
+    base::op::FOUNDERS_MAX,
     client::Client,
-    op::FOUNDERS_MAX,
-    tcp::{Connect, Streams},
-    wal::MemoryFs,
+    storage::wal::MemoryFs,
+    transport::tcp::{Connect, Streams},
 };
 
 /// A cluster of real members in this process, which can be stopped and restarted. For tests.

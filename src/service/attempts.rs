@@ -15,10 +15,12 @@ use super::{
     writer::Writer,
 };
 use crate::{
+    base::{
+        op::{Op, OpError, Page, Txn},
+        path::Path,
+        time::doubled,
+    },
     client::{Client, Completion, Error},
-    op::{Op, OpError, Page, Txn},
-    path::Path,
-    time::doubled,
 };
 
 /// The state of one call between its attempts.

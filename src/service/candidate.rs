@@ -19,9 +19,9 @@ use super::{
     recipes::ClaimRequest,
 };
 use crate::{
+    base::path::Path,
     client::{Client, Completion, Error},
-    path::Path,
-    task::{Notify, Until},
+    sys::task::{Notify, Until},
 };
 
 /// This instance's place in an election. See

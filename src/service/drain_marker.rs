@@ -23,10 +23,10 @@ use super::{
     registry::{Registered, Registry},
 };
 use crate::{
+    base::path::Path,
     client::{Client, Error},
-    path::Path,
-    request::Consistency,
-    task::Until,
+    core::request::Consistency,
+    sys::task::Until,
 };
 
 /// The markers that the jobs of one service follow. Jobs share those of their common ancestors.

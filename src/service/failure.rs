@@ -21,10 +21,9 @@ use super::{
     operating::{FailedJob, LastFailure},
 };
 use crate::{
+    base::{path::Path, time::doubled},
     client::Error,
-    path::Path,
-    task::{Guarded, guarded},
-    time::doubled,
+    sys::task::{Guarded, guarded},
 };
 
 /// The handling of a job that fails: it is reported, and restarted after a delay. See

@@ -13,8 +13,8 @@ use super::{Counter, Operation, Term};
 #[cfg(doc)]
 use crate::client::Error;
 use crate::{
+    base::op::{ChildRange, Txn},
     client::{Completion, Deletion, Written},
-    op::{ChildRange, Txn},
 };
 
 /// Fenced writes. Each is the call of [`Service`] with the same name, but is applied only if no

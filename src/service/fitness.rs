@@ -23,11 +23,10 @@ use parking_lot::Mutex;
 
 use super::{drain_marker::Markers, inner::Inner};
 use crate::{
+    base::{mutant::Mutant, path::Path},
     client::Client,
-    mutant::Mutant,
-    node::{NotReady, Status, Waiting},
-    path::Path,
-    task::{Notify, Task},
+    core::node::{NotReady, Status, Waiting},
+    sys::task::{Notify, Task},
 };
 
 /// Whether an instance should take on leaderships, schedules and partitions.
@@ -498,11 +497,13 @@ const LAG_TIME_MIN: Duration = Duration::from_secs(5);
 mod tests {
     use super::*;
     use crate::{
-        config::Config,
+        base::{
+            config::Config,
+            id::{ClusterId, NodeId},
+        },
         driver::{Host, tests::Testbed},
-        id::{ClusterId, NodeId},
         service::{Service, tests::sole_member},
-        store::MemoryStore,
+        storage::store::MemoryStore,
     };
 
     const SECOND: Duration = Duration::from_secs(1);

@@ -31,14 +31,14 @@ use super::{
     with_path,
 };
 use crate::{
+    base::path::Path,
     client::{
         Client, Completion, Error,
         call::Call,
         state::followed::{FollowedCell, Freshness, Scope},
         streams::impl_stream,
     },
-    path::Path,
-    task::Subscription,
+    sys::task::Subscription,
 };
 
 /// A local copy of a value, a subtree or a list of registrations that stays up to date.

@@ -11,8 +11,8 @@ use super::{
     recipes::ClaimRequest,
 };
 use crate::{
+    base::mutant::Mutant,
     client::{Completion, Error, completion::Promise},
-    mutant::Mutant,
 };
 
 /// A lock that is held until this guard is released or dropped. See [`Lock::acquire`].

@@ -10,10 +10,9 @@ use futures_lite::future::or;
 
 use super::{Followed, RETRY_DELAY};
 use crate::{
+    base::{op::OpError, path::Path},
     client::{Client, Error, call::Call},
-    op::OpError,
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
 };
 
 /// A znode that [`poll_hidden_changes`] looks at. [`Followed::checked_znode`] returns that of a

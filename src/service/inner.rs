@@ -24,12 +24,12 @@ use super::{
     writes::Writes,
 };
 use crate::{
+    base::mutant::Mutant,
     client::{
         Client, Completion, Error, Session,
         state::services::{Closing, JOB_GRACE, Shutdown},
     },
-    mutant::Mutant,
-    task::{Notify, Until},
+    sys::task::{Notify, Until},
 };
 
 /// The state of one service. Its clones, jobs and registrations keep it alive, and its session

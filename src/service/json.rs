@@ -20,8 +20,8 @@ use super::{
     writer::Writer,
 };
 use crate::{
+    base::path::Path,
     client::{Client, Completion, Error, state::followed::Scope},
-    path::Path,
 };
 
 /// # Typed values

@@ -16,9 +16,9 @@ use super::{
     json::{decode_optional, warn_of_decode_error},
 };
 use crate::{
+    base::path::Path,
     client::Error,
-    namespace::{Difference, DifferenceKind},
-    path::Path,
+    core::namespace::{Difference, DifferenceKind},
 };
 
 /// A [`Mirror`] of values that are stored as JSON. It has that type's guarantees.

@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Service, inner::Inner, writes::WriteOrigin};
 use crate::{
+    base::op::Txn,
     client::{Completion, Error, Lease, Written, lease::LeaseWriter},
-    op::Txn,
-    request::{Consistency, ReadOp},
-    task::Until,
+    core::request::{Consistency, ReadOp},
+    sys::task::Until,
 };
 
 /// # Leases

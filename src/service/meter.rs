@@ -15,9 +15,9 @@ use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 #[cfg(feature = "metrics")]
 use parking_lot::Mutex;
 
-use crate::path::Path;
+use crate::base::path::Path;
 #[cfg(feature = "metrics")]
-use crate::task::guarded;
+use crate::sys::task::guarded;
 
 /// The series of one recipe at one path.
 #[derive(Clone, Debug)]

@@ -14,12 +14,14 @@ use bytes::Bytes;
 
 use super::{Followed, Service, followed::reader::Reader, hidden::is_denied, with_path};
 use crate::{
+    base::{
+        id::{LeaseId, Zxid},
+        op::{Content, Lifetime},
+        path::Path,
+    },
     client::{Completion, Error, state::followed::Scope, streams::impl_stream},
-    id::{LeaseId, Zxid},
-    namespace::{Difference, DifferenceKind},
-    op::{Content, Lifetime},
-    path::Path,
-    task::Subscription,
+    core::namespace::{Difference, DifferenceKind},
+    sys::task::Subscription,
 };
 
 /// A local copy of a subtree, which yields the znodes that have changed since the last call.

@@ -86,10 +86,9 @@ mod writes;
 use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
+    base::{op::OpError, path::Path},
     client::{Client, Completion, Error, state::services::Shutdown},
-    op::OpError,
-    path::Path,
-    request::{Consistency, SubmitError},
+    core::request::{Consistency, SubmitError},
     service::{failure::JobSupervisor, inner::Inner, session::Ttl, writer::Writer},
 };
 
@@ -117,8 +116,8 @@ pub use transaction::Transaction;
 pub use while_held::WhileHeld;
 
 #[doc(inline)]
-pub use crate::recipes::{Layout, State};
-use crate::session::RETRY_DELAY;
+pub use crate::core::recipes::{Layout, State};
+use crate::core::session::RETRY_DELAY;
 
 /// A handle for the coordination calls of one instance: shared values, elections, locks and more.
 ///
@@ -234,7 +233,7 @@ pub struct Service {
 /// # Creating a service
 impl Service {
     /// The default TTL of the session. With it, other instances take over this long after a crash.
-    pub const TTL: Duration = crate::session::DEFAULT_TTL;
+    pub const TTL: Duration = crate::core::session::DEFAULT_TTL;
 
     /// Creates a service that uses `client` and its identities. Its session has the default
     /// [TTL](Self::TTL), unless the client's member has a

@@ -5,8 +5,8 @@
 use super::{Service, operating::drain_marker};
 use crate::{
     client::{Client, Error},
-    platform::system::host_name,
-    request::ClientLoad,
+    core::request::ClientLoad,
+    sys::platform::system::host_name,
 };
 
 /// # The name of the instance

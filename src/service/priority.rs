@@ -8,12 +8,13 @@ use std::{collections::BTreeSet, str, time::Duration};
 
 use super::{inner::Inner, update_queue::OVERRUN_TIMEOUT_MIN};
 use crate::{
+    base::{
+        op::{Child, List, Page},
+        path::Path,
+        time::doubled,
+    },
     client::{Client, Completion, Error},
-    op::{Child, List, Page},
-    path::Path,
-    recipes::layout::sequence,
-    request::Consistency,
-    time::doubled,
+    core::{recipes::layout::sequence, request::Consistency},
 };
 
 /// The parts of a locked subtree in which its holder has priority, as the checksums of their roots.

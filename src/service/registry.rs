@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::path::Path;
+use crate::base::path::Path;
 
 /// One value for each path that is in use. A value is dropped with its last user.
 pub(super) struct Registry<T>(Arc<Mutex<BTreeMap<Path, Entry<T>>>>);

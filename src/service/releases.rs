@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 
 use super::{inner::Inner, recipes::RecipeClaim, registry::Registry};
 use crate::{
+    base::{op::Outcome, path::Path},
     client::{Acquire, Client, Completion, Error, completion::Promise},
-    op::Outcome,
-    path::Path,
-    task::Notify,
+    sys::task::Notify,
 };
 
 /// The releases of each path that has any in progress.

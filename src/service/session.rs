@@ -23,8 +23,8 @@ use slog::warn;
 use self::fallback::Fallback;
 use crate::{
     client::{Client, Completion, Error, LeaseState, Session, SessionKey},
-    request::Detach,
-    task::{Notify, Task},
+    core::request::Detach,
+    sys::task::{Notify, Task},
 };
 
 /// The TTL that a service asks for.

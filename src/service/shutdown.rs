@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 
 use super::inner::Latch;
 use crate::{
+    base::mutant::Mutant,
     client::{Client, Error, state::services::JOB_GRACE},
-    mutant::Mutant,
-    task::{Notify, Until},
+    sys::task::{Notify, Until},
 };
 
 /// The progress of a service's shutdown, and the jobs that it waits for before it ends all terms.

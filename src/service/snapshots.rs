@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::path::Path;
+use crate::base::path::Path;
 
 /// An immutable copy of the data of some znodes, by path.
 pub(super) type Znodes = Arc<BTreeMap<Path, Bytes>>;

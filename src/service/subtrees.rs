@@ -2,9 +2,9 @@
 
 use super::{Service, with_path};
 use crate::{
+    base::op::{ChildRange, List},
     client::{Completion, Deletion, Scan},
-    op::{ChildRange, List},
-    request::Consistency,
+    core::request::Consistency,
 };
 
 /// # Lists and subtrees

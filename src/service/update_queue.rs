@@ -19,14 +19,13 @@ use super::{
     registry::Registered,
 };
 use crate::{
-    client::{Acquire, Error, Position},
-    client::{LeaseState, call::Start},
-    op::List,
-    path::Path,
-    recipes::Layout,
-    recipes::layout::ContenderRole,
-    request::Consistency,
-    task::{Notify, Until},
+    base::{op::List, path::Path},
+    client::{Acquire, Error, LeaseState, Position, call::Start},
+    core::{
+        recipes::{Layout, layout::ContenderRole},
+        request::Consistency,
+    },
+    sys::task::{Notify, Until},
 };
 
 /// The calls of a service that contend for one subtree.

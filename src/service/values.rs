@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::{Service, inner::Inner, with_path};
 use crate::{
+    base::{
+        op::{Stat, Txn},
+        path::Path,
+    },
     client::{Completion, Error, Written, answer::found},
-    op::{Stat, Txn},
-    path::Path,
-    request::{Consistency, Read, ReadOp, ReadOutcome},
+    core::request::{Consistency, Read, ReadOp, ReadOutcome},
 };
 
 /// # Values

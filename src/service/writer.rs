@@ -15,9 +15,11 @@ use super::{
     writes::{WriteOrigin, WritePlan},
 };
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{ChildRange, Op, Txn},
+    },
     client::{Client, Completion, Deletion, Error, Written},
-    mutant::Mutant,
-    op::{ChildRange, Op, Txn},
 };
 
 /// The handle through which a write is made.

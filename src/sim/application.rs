@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{client::Client, id::NodeId, sim::Rng};
+use crate::{base::id::NodeId, client::Client, sim::Rng};
 
 /// The application under test on one member. It runs as in production, but is polled instead of
 /// having its own threads.

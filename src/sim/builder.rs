@@ -7,8 +7,10 @@ use std::{
 };
 
 use crate::{
-    config::{Config, ConfigBuilder, ConfigError},
-    id::{ClusterId, NodeId},
+    base::{
+        config::{Config, ConfigBuilder, ConfigError},
+        id::{ClusterId, NodeId},
+    },
     sim::{
         Application, Cluster, Faults, Plan, Program, Rng, application::Idle, clients::ClientKind,
         clock::WALL_MS, links::Links,

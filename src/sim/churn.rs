@@ -6,9 +6,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use crate::{
+    base::id::NodeId,
     client::{Client, Completion},
-    id::NodeId,
-    node::Status,
+    core::node::Status,
     sim::{Cluster, Rng},
 };
 

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{task::Clock, time::Now};
+use crate::{base::time::Now, sys::task::Clock};
 
 /// The clocks of one machine, as functions of virtual time.
 #[derive(Clone, Debug)]

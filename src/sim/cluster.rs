@@ -16,8 +16,10 @@ use std::{collections::BTreeMap, time::Duration};
 #[cfg(quorate_dev)]
 use crate::sim::{clients::Streams, names::Names};
 use crate::{
-    config::{Config, ConfigBuilder},
-    id::{NodeId, Zxid},
+    base::{
+        config::{Config, ConfigBuilder},
+        id::{NodeId, Zxid},
+    },
     sim::{
         Application, Builder, Deed, FaultEvent, FaultId, FaultKind, Plan, Rng, Strengths,
         Violation,
@@ -80,7 +82,7 @@ pub struct Cluster {
     /// The probability in parts per million that a remote client's connection breaks, for each
     /// frame that it sends.
     pub(super) break_ppm: u32,
-    /// Whether the work of a turn, as `crate::cost` counts it, takes virtual time.
+    /// Whether the work of a turn, as `crate::base::cost` counts it, takes virtual time.
     pub(super) has_costs: bool,
     /// The interval at which an idle application is polled.
     pub(super) poll_interval: Duration,

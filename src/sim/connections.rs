@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// The state of all connections. A link is a pair of machines: (from, to).
 #[derive(Debug, Default)]

@@ -16,8 +16,10 @@ use parking_lot::Mutex;
 
 use crate::{
     sim::{FaultEvent, FaultId, FaultKind, Rng},
-    store::{Batch, BoxError, MemoryStore, Store},
-    wal::{Fault, Fs, FsFile, Keep, MemoryFs},
+    storage::{
+        store::{Batch, BoxError, MemoryStore, Store},
+        wal::{Fault, Fs, FsFile, Keep, MemoryFs},
+    },
 };
 
 /// A member's disk. Clones share the same disk.

@@ -7,8 +7,8 @@
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
 use crate::{
-    id::NodeId,
-    node::Waiting,
+    base::id::NodeId,
+    core::node::Waiting,
     sim::{
         Cluster, Distribution, FaultEvent, FaultId, FaultKind, Rng,
         builder::MachineKind,
@@ -16,7 +16,7 @@ use crate::{
         faults::Schedule,
         machine::{DIR, Machine, State},
     },
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// The action that ends a lasting fault.

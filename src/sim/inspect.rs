@@ -3,10 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
-    namespace::View,
-    node::{Node, Status},
+    core::{
+        namespace::View,
+        node::{Node, Status},
+    },
     sim::{
         Cluster, FaultEvent, FaultKind,
         builder::MachineKind,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::{
-    id::NodeId,
-    node::{Divergence, Waiting},
+    base::id::NodeId,
+    core::node::{Divergence, Waiting},
     sim::{Cluster, DeedKind, FaultKind},
 };
 

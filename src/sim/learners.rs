@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
+    base::id::NodeId,
     client::Completion,
-    id::NodeId,
-    node::Status,
+    core::node::Status,
     sim::{Cluster, Rng, machine::State},
 };
 

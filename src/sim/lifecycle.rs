@@ -3,8 +3,8 @@
 use std::{mem, time::Duration};
 
 use crate::{
-    id::NodeId,
-    node::{DiskFault, Ended, Message},
+    base::id::NodeId,
+    core::node::{DiskFault, Ended, Message},
     sim::{
         Cluster, Violation,
         clients::worker_address,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt, num::NonZeroU64, ops::Range, time::Duration};
 
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// The latency and the bandwidth of all links, apart from faults.
 pub(super) struct Links {

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    op::CreateMode,
-    path::Path,
+    base::{op::CreateMode, path::Path},
     sim::{Cluster, machine::Machine},
 };
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 #[cfg(quorate_dev)]
 use crate::sim::process::{InstanceSettings, ServerSettings};
 use crate::{
-    config::Config,
-    id::NodeId,
-    node::{MemberEntry, Node, Status},
+    base::{config::Config, id::NodeId},
+    core::node::{MemberEntry, Node, Status},
     sim::{
         Rng,
         clock::LocalClock,

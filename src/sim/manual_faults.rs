@@ -4,9 +4,9 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Builder, Cluster, builder::member_id, machine::State},
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// A fault that was injected manually, through a method of [`Cluster`]. A plan cannot omit it.

@@ -188,4 +188,4 @@ pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};
 pub use severity::{Distribution, Strengths};
 
-pub use crate::wal::memory::Keep;
+pub use crate::storage::wal::memory::Keep;

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, time::Duration};
 
 use bytes::Bytes;
 
-use crate::{id::NodeId, node::Message};
+use crate::{base::id::NodeId, core::node::Message};
 
 /// A payload in flight. Packets are ordered by arrival.
 #[derive(Debug)]

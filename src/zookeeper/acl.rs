@@ -1,12 +1,12 @@
 //! Conversion of ACLs, identities, stats and errors to and from ZooKeeper's forms.
 
 use crate::{
-    client::Error,
-    op::{
+    base::op::{
         Acl, DigestId, Grant, Identities, Identity, LimitName, OpError, Principal, Rights, Stat,
         Subject,
     },
-    request::{RequestError, SubmitError},
+    client::Error,
+    core::request::{RequestError, SubmitError},
     zookeeper::{
         code::ErrorCode,
         record::{AclEntry, Id, StatRecord},

@@ -11,11 +11,13 @@ use std::{
 };
 
 use crate::{
+    base::{
+        cost::{self, Unit},
+        id::Zxid,
+        op::Event,
+    },
     client::{Changes, GatewayAnswer},
-    cost::{self, Unit},
-    id::Zxid,
-    node::ReadOutcome,
-    op::Event,
+    core::node::ReadOutcome,
     zookeeper::{
         Connection,
         watches::{Lane, Watches},

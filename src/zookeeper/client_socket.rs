@@ -10,7 +10,7 @@ use std::{
 #[cfg(feature = "tls-no-provider")]
 use crate::zookeeper::client_tls::{ClientTls, PacketCursor};
 use crate::{
-    net::Stream,
+    sys::net::Stream,
     zookeeper::{connection::Connection, traffic::Traffic},
 };
 
@@ -61,7 +61,7 @@ impl ClientSocket {
             return;
         }
         self.tls = ClientTls::Certified(PacketCursor::default());
-        if let Some(subject) = self.stream.certificate().map(crate::tls::subject) {
+        if let Some(subject) = self.stream.certificate().map(crate::transport::tls::subject) {
             match subject {
                 Some(subject) => self.connection.certify(&subject),
                 // The subject cannot be read. Continuing would serve the client under the wrong

@@ -2,7 +2,7 @@
 
 use std::{io, iter};
 
-use crate::{net::Stream, zookeeper::SecurePort};
+use crate::{sys::net::Stream, zookeeper::SecurePort};
 
 /// The progress of a connection towards TLS, and within it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -23,12 +23,14 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use self::turns::ListingAllowance;
 use crate::{
+    base::{
+        id::{Secret, Zxid},
+        mutant::Mutant,
+        op::{Event, Identities, Identity},
+        path::Path,
+    },
     client::{GatewayAnswer, GatewayRequest},
-    id::{Secret, Zxid},
-    mutant::Mutant,
-    node::Attachment,
-    op::{Event, Identities, Identity},
-    path::Path,
+    core::node::Attachment,
     zookeeper::{
         code::{ErrorCode, EventType, OpCode, SYNC_CONNECTED, xid},
         jute::Jute,
@@ -193,7 +195,7 @@ impl Connection {
     /// Adds the subject of the client's certificate as an identity, before the first packet.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self, subject: &str) {
-        let identities = crate::op::Subject::new(subject).ok().and_then(|subject| {
+        let identities = crate::base::op::Subject::new(subject).ok().and_then(|subject| {
             let own = self.identities.as_slice().iter().cloned();
             Identities::new(own.chain([Identity::X509(subject)])).ok()
         });

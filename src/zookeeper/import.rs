@@ -7,15 +7,19 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
-    config::{Config, Parameters},
+    base::{
+        config::{Config, Parameters},
+        id::{Lineage, Zxid},
+        op::{AccessError, Acl, CreateMode, Grant, Lifetime, Principal, Rights, Stat, reserved},
+        path::Path,
+    },
+    core::{
+        namespace::{Assembler, ForeignZnode},
+        node::{HardState, Image, SnapshotWrite, Write},
+        request::Consistency,
+    },
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    id::{Lineage, Zxid},
-    namespace::{Assembler, ForeignZnode},
-    node::{HardState, Image, SnapshotWrite, Write},
-    op::{AccessError, Acl, CreateMode, Grant, Lifetime, Principal, Rights, Stat, reserved},
-    path::Path,
-    request::Consistency,
-    wal::Wal,
+    storage::wal::Wal,
     zookeeper::{
         acl::{grant_of, stat_of},
         record::{AclEntry, StatRecord},
@@ -407,9 +411,11 @@ const ZXID_MAX: i64 = 1 << 61;
 mod tests {
     use super::*;
     use crate::{
-        config::Limits,
-        id::{ClusterId, NodeId},
-        namespace::{Decoder, View},
+        base::{
+            config::Limits,
+            id::{ClusterId, NodeId},
+        },
+        core::namespace::{Decoder, View},
         zookeeper::record::Id,
     };
 

@@ -31,13 +31,15 @@ use parking_lot::Mutex;
 
 use self::{overflow::ExcessConnections, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
-use crate::tls::CertificateReloader;
+use crate::transport::tls::CertificateReloader;
 use crate::{
+    base::id::NodeId,
     client::{Client, Gateway, GatewayEvent, GatewayRequest},
     driver::SystemClock,
-    id::NodeId,
-    net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
-    platform::Creator,
+    sys::{
+        net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
+        platform::Creator,
+    },
     zookeeper::{
         backlog::NotificationBacklog,
         client_socket::ClientSocket,

@@ -13,7 +13,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::net::ServiceWaker;
+use crate::sys::net::ServiceWaker;
 
 /// A handle through which another thread, such as that of an HTTP port, queries a listener.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{id::NodeId, zookeeper::words::Word};
+use crate::{base::id::NodeId, zookeeper::words::Word};
 
 /// Limits and settings for each client connection.
 #[derive(Clone, PartialEq, Eq)]

@@ -5,8 +5,10 @@
 //! reports the usage.
 
 use crate::{
-    op::{Op, Quota, Usage},
-    path::Path,
+    base::{
+        op::{Op, Quota, Usage},
+        path::Path,
+    },
     zookeeper::code::ErrorCode,
 };
 

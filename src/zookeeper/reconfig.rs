@@ -21,13 +21,17 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::NodeId,
+        op::{Identities, OpError, Outcome, Rights, Stat},
+        path::Path,
+    },
     client::{Client, Error},
+    core::{
+        node::{MemberEntry, Status, observer_marker},
+        request::{Consistency, MembershipError, RequestError},
+    },
     driver::numbered,
-    id::NodeId,
-    node::{MemberEntry, Status, observer_marker},
-    op::{Identities, OpError, Outcome, Rights, Stat},
-    path::Path,
-    request::{Consistency, MembershipError, RequestError},
     zookeeper::{
         acl::code_of,
         code::ErrorCode,
@@ -486,7 +490,7 @@ impl Change {
                 // stand-in with the same server number is added, under which its address is
                 // published: the marker for an observer, or else a random id.
                 (MembershipError::IdReused(id), Step::Add(_)) if self.takes_new_ids && !is_late => {
-                    let random = crate::random::bytes().map_err(|_| None)?;
+                    let random = crate::sys::random::bytes().map_err(|_| None)?;
                     let unused = numbered::replacement(id, u64::from_le_bytes(random));
                     step = Step::Add(plan.markers.get(&id).copied().unwrap_or(unused));
                     continue;
@@ -629,10 +633,12 @@ const DISCONNECT_NOTICE_MAX: Duration = Duration::from_secs(2);
 mod tests {
     use super::*;
     use crate::{
-        config::Config,
+        base::{
+            config::Config,
+            id::{Boot, ClusterId, StoreId},
+        },
+        core::node::Restored,
         driver::{Host, Inbox, Log, MemoryNetwork},
-        id::{Boot, ClusterId, StoreId},
-        node::Restored,
     };
 
     fn id(number: u64) -> NodeId {

@@ -15,10 +15,14 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    id::{LeaseId, SessionId},
-    namespace::View,
-    node::{NotReady, Role, Status},
-    op::LeaseStat,
+    base::{
+        id::{LeaseId, SessionId},
+        op::LeaseStat,
+    },
+    core::{
+        namespace::View,
+        node::{NotReady, Role, Status},
+    },
     zookeeper::{
         client_socket::ClientSocket,
         machine,

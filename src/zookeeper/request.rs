@@ -4,7 +4,7 @@
 //! requests, its *parts*.
 
 use crate::{
-    config::TXN_OPS_MAX,
+    base::config::TXN_OPS_MAX,
     zookeeper::{
         code::OpCode,
         jute::{Jute, JuteError, Reader},

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use slog::Logger;
 
-use crate::{config::default_logger, tls::Certificates};
+use crate::{base::config::default_logger, transport::tls::Certificates};
 
 /// A port for TLS clients, like ZooKeeper's `secureClientPort`.
 ///

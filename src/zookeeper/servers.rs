@@ -8,10 +8,12 @@ use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, num::NonZeroU
 use bytes::Bytes;
 
 use crate::{
-    id::{NodeId, Zxid},
-    node::MemberEntry,
-    op::Stat,
-    path::Path,
+    base::{
+        id::{NodeId, Zxid},
+        op::Stat,
+        path::Path,
+    },
+    core::node::MemberEntry,
     zookeeper::{options::ServerAddress, system_znodes::CONFIG},
 };
 

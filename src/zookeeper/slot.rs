@@ -9,11 +9,12 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{Check, CreateMode, Guard, Identities, Op, Step, Txn, TxnBody, reserved},
+        path::{Path, PathPrefix},
+    },
     client::GatewayRequest,
-    node::ReadOp,
-    op::{Check, CreateMode, Guard, Identities, Op, Step, Txn, TxnBody, reserved},
-    path::{Path, PathPrefix},
-    request::Consistency,
+    core::{node::ReadOp, request::Consistency},
     zookeeper::{
         acl::{acl_of, version_of},
         code::{ErrorCode, OpCode, flag},

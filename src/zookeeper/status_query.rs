@@ -9,10 +9,9 @@ use std::{
 };
 
 use crate::{
+    base::op::Identities,
     client::{Client, Completion, Error},
-    namespace::View,
-    node::Status,
-    op::Identities,
+    core::{namespace::View, node::Status},
     zookeeper::words::Word,
 };
 

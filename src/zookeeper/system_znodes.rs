@@ -17,13 +17,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
+    base::{
+        id::{NodeId, Zxid},
+        op::{
+            Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn, reserved,
+        },
+        path::Path,
+    },
     client::{Client, Completion, Error, Written},
-    id::{NodeId, Zxid},
-    namespace::may_have_been_restored,
-    node::{MemberEntry, Status},
-    op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn, reserved},
-    path::Path,
-    request::{Consistency, RequestError, SubmitError},
+    core::{
+        namespace::may_have_been_restored,
+        node::{MemberEntry, Status},
+        request::{Consistency, RequestError, SubmitError},
+    },
     zookeeper::{
         options::ServerAddress,
         report::is_serving,

@@ -6,10 +6,12 @@
 use bytes::Bytes;
 
 use crate::{
-    id::{SessionId, Zxid},
-    namespace::View,
-    op::{Identities, List, OpError, Stat},
-    path::Path,
+    base::{
+        id::{SessionId, Zxid},
+        op::{Identities, List, OpError, Stat},
+        path::Path,
+    },
+    core::namespace::View,
     zookeeper::{
         acl::{code_of_op, scheme_of, stat_of},
         code::{ErrorCode, EventType, OpCode},

@@ -16,8 +16,10 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    op::{Event, EventKind},
-    path::{Path, SubtreeRoots},
+    base::{
+        op::{Event, EventKind},
+        path::{Path, SubtreeRoots},
+    },
     zookeeper::code::{ErrorCode, EventType, WatcherType},
 };
 

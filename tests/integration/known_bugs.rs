@@ -512,7 +512,7 @@ fn nested_groups_overrun_no_stack() {
 }
 
 /// Returns a frame from member 2 to member 1 with a valid checksum. Its store and boot are those of
-/// `restored(2)`. src/wire/mod.rs has the layout of the header.
+/// `restored(2)`. src/core/wire/mod.rs has the layout of the header.
 fn frame(kind: u16, body: &[u8]) -> Bytes {
     // The magic number and format version, the kind, the cluster, the sender and the receiver, the
     // sender's store, boot counter and nonce, and the body's length. The checksum follows.

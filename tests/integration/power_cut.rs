@@ -27,7 +27,7 @@ use quorate::{
 use testkit::{length, random::XorShift};
 
 /// The number of ticks after its start during which a member writes snapshots at a higher rate
-/// (`STARTUP_ELECTIONS` in `src/node/snapshot`). Later, a snapshot of this test takes several
+/// (`STARTUP_ELECTIONS` in `src/core/node/snapshot`). Later, a snapshot of this test takes several
 /// ticks.
 const OPENING_TICKS: u64 = 100;
 

@@ -5,11 +5,13 @@ use bytes::Bytes;
 
 use super::{Acquire, Position};
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Guard, Txn},
+        path::Path,
+    },
     client::{Completion, Error, LeaseState, Session, States, Written, call::Start},
-    id::Zxid,
-    op::{Guard, Txn},
-    path::Path,
-    recipes::{Layout, State, layout::ContenderRole},
+    core::recipes::{Layout, State, layout::ContenderRole},
 };
 
 impl Session {

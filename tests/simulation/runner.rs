@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    id::NodeId,
-    node::Status,
+    base::id::NodeId,
+    core::node::Status,
     sim::{Cluster, check::check_votes},
 };
 

@@ -7,108 +7,111 @@ use std::collections::BTreeMap;
 
 use crate::{Finding, source::Source};
 
-/// The modules by row. A module may import those in earlier rows.
-const ROWS: [&[&str]; 17] = [
+/// The modules by row. A module may import those in earlier rows. The rows of a folder are
+/// adjacent, so a folder imports only from earlier folders too.
+const ROWS: [&[&str]; 23] = [
     &[
-        "config",
-        "path",
-        "id",
-        "time",
-        "proto",
-        "item",
-        "release",
-        "collections",
-        "mutant",
-        "invariant",
-        "cost",
-        "flow",
-        "platform",
-        "random",
-        "small_file",
+        "base::config",
+        "base::path",
+        "base::id",
+        "base::time",
+        "base::proto",
+        "base::item",
+        "base::release",
+        "base::collections",
+        "base::mutant",
+        "base::invariant",
+        "base::cost",
+        "base::flow",
     ],
-    &["op"],
-    &["command", "wire"],
-    &["namespace", "consensus", "recipes"],
-    &["request"],
-    &["session"],
-    &["node", "remote"],
-    &["wal"],
-    &["net", "store"],
-    &["task", "disk"],
+    &["base::op"],
+    &["core::command", "core::wire"],
+    &["core::namespace", "core::consensus", "core::recipes"],
+    &["core::request"],
+    &["core::session"],
+    &["core::node", "core::remote"],
+    &["sys::platform", "sys::random", "sys::small_file"],
+    &["sys::net"],
+    &["sys::task"],
+    &["storage::wal"],
+    &["storage::store"],
+    &["storage::disk"],
     &["client"],
-    &["dispatch"],
-    &["driver", "tls"],
-    &["tcp", "zookeeper", "service"],
+    &["driver::dispatch"],
+    &["driver"],
+    &["service"],
+    &["transport::tls"],
+    &["transport::tcp"],
+    &["zookeeper"],
     &["member"],
     &["sim"],
     &["internal", "manual"],
 ];
 
 /// Imports that are forbidden although the rows would allow them.
-const FORBIDDEN_IMPORTS: [(&str, &[&str]); 4] = [
-    ("consensus", &["path", "op", "command"]),
-    ("namespace", &["wire"]),
-    ("recipes", &["wire"]),
-    ("remote", &["consensus", "wire"]),
+const FORBIDDEN_IMPORTS: [(&str, &[&str]); 5] = [
+    ("core::consensus", &["base::path", "base::op", "core::command"]),
+    ("core::namespace", &["core::wire"]),
+    ("core::recipes", &["core::wire"]),
+    ("core::remote", &["core::consensus", "core::wire"]),
+    ("zookeeper", &["service", "transport::tcp"]),
 ];
 
 /// The parts of `client` that `client::state` may import. None of them is a handle.
 const BELOW_HANDLES: [&str; 5] = ["state", "error", "Completion", "Changes", "Error"];
 
-/// The defining module of each name at the crate root.
+/// The defining path of each type at the crate root.
 #[derive(Debug)]
-pub(super) struct Root(BTreeMap<String, String>);
+pub(super) struct Root(BTreeMap<String, Vec<String>>);
 
 impl Root {
-    /// Reads the re-exports of `src/lib.rs`.
+    /// Reads the re-exports of `src/lib.rs`. It leaves out modules, so that an import of one must
+    /// name its folder.
     pub(super) fn new(lib: &Source) -> Self {
         let mut names = BTreeMap::new();
-        for at in 0..lib.tokens.len() {
-            if lib.word(at) == "use" {
-                let (mut end, mut leaves) = (at + 1, Vec::new());
-                tree(lib, &mut end, &[], &mut leaves);
-                for (path, _) in leaves {
-                    if let (Some(module), Some(name)) = (path.first(), path.last()) {
-                        names.insert(name.clone(), module.clone());
-                    }
+        for at in (0..lib.tokens.len()).filter(|at| lib.word(*at) == "use") {
+            let (mut end, mut leaves) = (at + 1, Vec::new());
+            tree(lib, &mut end, &[], &mut leaves);
+            for (mut path, _) in leaves {
+                path.retain(|part| part != "self" && part != "crate");
+                if let Some(name) = path.last().filter(|it| it.starts_with(char::is_uppercase)) {
+                    names.insert(name.clone(), path);
                 }
             }
         }
         Self(names)
     }
 
-    /// Returns the module that defines a re-exported name. Any other name is returned as it is.
-    fn module<'a>(&'a self, name: &'a str) -> &'a str {
-        self.0.get(name).map_or(name, String::as_str)
+    /// Returns the defining path of a re-exported type. Any other path is returned as it is.
+    fn definition<'a>(&'a self, path: &'a [String]) -> &'a [String] {
+        path.first().and_then(|name| self.0.get(name)).map_or(path, Vec::as_slice)
     }
 }
 
 /// Finds paths into modules that the file must not import, in any form of import.
 pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
     let place = place(&file.path);
-    let Some(own) = place.first().cloned() else {
+    if place.is_empty() {
         return Vec::new();
-    };
+    }
     let mut found = Vec::new();
     let mut finding = |line, what| {
         let file = file.path.clone();
         found.push(Finding { file, line, what });
     };
-    let Some(own_row) = row(&own) else {
-        finding(1, format!("module `{own}` is in no row: add it to tests/tidy/imports.rs"));
+    let Some((own, own_row)) = module_of(&place) else {
+        // The `mod.rs` of a folder with several rows only declares their modules.
+        let prefix = format!("{}::", place.join("::"));
+        let is_folder = ROWS.iter().copied().flatten().any(|module| module.starts_with(&prefix));
+        if !is_folder || !paths(file, &place).is_empty() {
+            finding(1, "this module is in no row: add it to tests/tidy/imports.rs".to_owned());
+        }
         return found;
     };
     for (path, line) in paths(file, &place) {
-        let Some(module) = path.first().map(|name| root.module(name)) else {
-            // Only a glob import of the crate root resolves to an empty path.
-            finding(line, "import by name, not everything at the root".to_owned());
-            continue;
-        };
-        let Some(their_row) = row(module) else {
-            finding(
-                line,
-                format!("`crate::{module}` is not a module: import it from its defining module"),
-            );
+        let Some((module, their_row)) = module_of(root.definition(&path)) else {
+            let path = path.join("::");
+            finding(line, format!("`crate::{path}` is in no row: import from the defining module"));
             continue;
         };
         let is_state = file.path.starts_with("src/client/state/") && module == own;
@@ -158,7 +161,7 @@ pub(super) fn table(page: &Source) -> Vec<Finding> {
 
 /// Finds uses of the raft-rs crates outside `consensus`.
 pub(super) fn raft(file: &Source) -> Vec<Finding> {
-    if file.path.starts_with("src/consensus/") {
+    if file.path.starts_with("src/core/consensus/") {
         return Vec::new();
     }
     // A crate is used if its name starts a path, or stands alone after `use` or `extern crate`.
@@ -179,7 +182,7 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
     let finding = |at| Finding {
         file: file.path.clone(),
         line: file.line(at),
-        what: format!("`{}` may be used only in src/consensus/", file.word(at)),
+        what: format!("`{}` may be used only in src/core/consensus/", file.word(at)),
     };
     places.map(finding).collect()
 }
@@ -189,7 +192,7 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
 pub(super) fn platforms(file: &Source) -> Vec<Finding> {
     let inside = file.path.strip_prefix("cli/").unwrap_or(&file.path);
     if !inside.starts_with("src/")
-        || inside.starts_with("src/platform/")
+        || ["src/sys/platform/", "src/platform/"].iter().any(|folder| inside.starts_with(folder))
         || inside.contains("/tests")
     {
         return Vec::new();
@@ -238,6 +241,17 @@ pub(super) fn dead(files: &[Source]) -> Vec<Finding> {
         what: "no `mod` item declares this file: declare or delete it".to_owned(),
     };
     dead.map(finding).collect()
+}
+
+/// Returns the innermost module of [`ROWS`] that contains `path`, with its row.
+fn module_of(path: &[String]) -> Option<(&'static str, usize)> {
+    let contains = |module: &&str| {
+        let parts: Vec<&str> = module.split("::").collect();
+        path.get(..parts.len()).is_some_and(|start| start == parts)
+    };
+    let module =
+        ROWS.iter().copied().flatten().copied().filter(contains).max_by_key(|it| it.len())?;
+    Some((module, row(module)?))
 }
 
 fn row(module: &str) -> Option<usize> {
@@ -361,25 +375,26 @@ mod tests {
     use super::*;
 
     fn found(path: &str, text: &str) -> Vec<usize> {
-        let root = Root::new(&Source::new("src/lib.rs", "mod a; pub use node::{Node, Ready};"));
+        let root =
+            Root::new(&Source::new("src/lib.rs", "pub use self::core::node::{Node, Ready};"));
         rows(&Source::new(path, text), &root).iter().map(|it| it.line).collect()
     }
 
     #[test]
     fn every_form_of_import_is_found() {
         let bad = [
-            "use crate::node::Message;",
-            "use crate::{id::NodeId, node::Message};",
-            "use crate::{\n  id::NodeId,\n  node::{self, ready::{Ready}},\n};",
-            "pub use crate::node::Message;",
-            "pub(crate) use crate::node as other;",
+            "use crate::core::node::Message;",
+            "use crate::{base::id::NodeId, core::node::Message};",
+            "use crate::{\n  base::id::NodeId,\n  core::node::{self, ready::{Ready}},\n};",
+            "pub use crate::core::node::Message;",
+            "pub(crate) use crate::core::node as other;",
             "use super::super::node;",
             "use super::{super::node::Message};",
-            "fn f(x: crate::node::Message) {}",
+            "fn f(x: crate::core::node::Message) {}",
             "fn f(x: super::super::node::Message) {}",
-            "fn f() { let x = crate::node::Node::open; }",
+            "fn f() { let x = crate::core::node::Node::open; }",
             "mod tests { use super::super::super::node::Message; }",
-            "macro_rules! m { () => { $crate::node::Node } }",
+            "macro_rules! m { () => { $crate::core::node::Node } }",
             "use crate::Config;",
             "use crate::Node;",
             "fn f(x: crate::Ready) {}",
@@ -387,46 +402,53 @@ mod tests {
             "use self::super::super::node::Message;",
         ];
         for text in bad {
-            assert!(!found("src/namespace/tree.rs", text).is_empty(), "{text}");
+            assert!(!found("src/core/namespace/tree.rs", text).is_empty(), "{text}");
         }
-        let line = found("src/namespace/tree.rs", "\n\nuse crate::{\n  id,\n  node,\n};");
+        let line =
+            found("src/core/namespace/tree.rs", "\n\nuse crate::{\n  base::id,\n  core::node,\n};");
         assert_eq!(line, [5]);
     }
 
     #[test]
     fn allowed_imports_are_not_reported() {
         let good = [
-            "use crate::{id::{NodeId, Zxid}, op::Op, command::Command, proto};",
+            "use crate::{base::{id::{NodeId, Zxid}, op::Op, proto}, core::command::Command};",
             "use super::{tree, View};",
-            "use crate::namespace::View;",
+            "use crate::core::namespace::View;",
             "mod tests { use super::super::View; use super::*; }",
-            "// use crate::node::Message;",
-            "let x = \"crate::node\";",
+            "// use crate::core::node::Message;",
+            "let x = \"crate::core::node\";",
             "use std::{fmt, net::self};",
             "fn f() -> impl Sized + use<> { let it = { g(); 1 }; it }",
         ];
         for text in good {
-            assert!(found("src/namespace/tree.rs", text).is_empty(), "{text}");
+            assert!(found("src/core/namespace/tree.rs", text).is_empty(), "{text}");
         }
-        assert!(found("src/config.rs", "use crate::id::NodeId;").is_empty());
+        assert!(found("src/base/config.rs", "use crate::base::id::NodeId;").is_empty());
         assert!(found("src/lib.rs", "pub use node::Node; mod node;").is_empty());
     }
 
     #[test]
     fn rows_and_forbidden_imports_are_enforced() {
         let bad = [
-            ("src/id.rs", "use crate::op::Op;"),
-            ("src/command.rs", "use crate::wire::Frame;"),
-            ("src/consensus/mod.rs", "use crate::op::Op;"),
-            ("src/consensus/mod.rs", "use crate::namespace::Namespace;"),
-            ("src/namespace/mod.rs", "use crate::wire::Frame;"),
-            ("src/node/mod.rs", "use crate::wal::Log;"),
-            ("src/wal/mod.rs", "use crate::driver::Host;"),
-            ("src/driver/mod.rs", "use crate::tcp::TcpTransport;"),
-            ("src/service/mod.rs", "use crate::tcp::Connect;"),
-            ("src/task/mod.rs", "use crate::client::Client;"),
-            ("src/remote/link/mod.rs", "use crate::net::Stream;"),
+            ("src/base/id.rs", "use crate::base::op::Op;"),
+            ("src/core/command.rs", "use crate::core::wire::Frame;"),
+            ("src/core/consensus/mod.rs", "use crate::base::op::Op;"),
+            ("src/core/consensus/mod.rs", "use crate::core::namespace::Namespace;"),
+            ("src/core/namespace/mod.rs", "use crate::core::wire::Frame;"),
+            ("src/core/node/mod.rs", "use crate::storage::wal::Log;"),
+            ("src/storage/wal/mod.rs", "use crate::driver::Host;"),
+            ("src/driver/mod.rs", "use crate::transport::tcp::TcpTransport;"),
+            ("src/service/mod.rs", "use crate::transport::tcp::Connect;"),
+            ("src/sys/task/mod.rs", "use crate::client::Client;"),
+            ("src/core/remote/link/mod.rs", "use crate::sys::net::Stream;"),
             ("src/client/state/session.rs", "use crate::client::Session;"),
+            ("src/core/node/mod.rs", "use crate::sys::random;"),
+            ("src/sys/task/mod.rs", "use crate::storage::wal::Wal;"),
+            ("src/driver/dispatch/mod.rs", "use super::Host;"),
+            ("src/driver/mod.rs", "use crate::node::Node;"),
+            ("src/core/mod.rs", "use crate::driver::Host;"),
+            ("src/core/cellar.rs", ""),
             ("src/cellar/mod.rs", ""),
         ];
         for (path, text) in bad {
@@ -437,25 +459,28 @@ mod tests {
     #[test]
     fn raft_is_found_outside_consensus() {
         let count = |path, text| raft(&Source::new(path, text)).len();
-        assert_eq!(count("src/node/mod.rs", "use raft::RawNode;"), 1);
-        assert_eq!(count("src/node/mod.rs", "use raft;"), 1);
-        assert_eq!(count("src/node/mod.rs", "fn f(x: ::raft::Config) {}"), 1);
-        assert_eq!(count("src/node/mod.rs", "use ::raft::Config;"), 1);
-        assert_eq!(count("src/node/mod.rs", "use crate::raft::Config;"), 0);
-        assert_eq!(count("src/node/mod.rs", "fn f(x: raft::Config) {}"), 1);
-        assert_eq!(count("src/node/mod.rs", "extern crate raft;"), 1);
-        assert_eq!(count("src/node/mod.rs", "let raft = 1; self.raft.tick();"), 0);
-        assert_eq!(count("src/consensus/mod.rs", "use raft::RawNode;"), 0);
+        assert_eq!(count("src/core/node/mod.rs", "use raft::RawNode;"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "use raft;"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "fn f(x: ::raft::Config) {}"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "use ::raft::Config;"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "use crate::raft::Config;"), 0);
+        assert_eq!(count("src/core/node/mod.rs", "fn f(x: raft::Config) {}"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "extern crate raft;"), 1);
+        assert_eq!(count("src/core/node/mod.rs", "let raft = 1; self.raft.tick();"), 0);
+        assert_eq!(count("src/core/consensus/mod.rs", "use raft::RawNode;"), 0);
     }
 
     #[test]
     fn code_for_one_system_is_found_outside_the_platform_modules() {
         let count = |path, text| platforms(&Source::new(path, text)).len();
-        assert_eq!(count("src/wal/fs.rs", "#[cfg(all(test, windows))] fn f() {}"), 1);
+        assert_eq!(count("src/storage/wal/fs.rs", "#[cfg(all(test, windows))] fn f() {}"), 1);
         assert_eq!(count("cli/src/main.rs", "use std::os::unix::fs; use rustix::fs;"), 2);
-        assert_eq!(count("src/net/mod.rs", r#"const A: bool = cfg!(target_os = "linux");"#), 1);
-        assert_eq!(count("src/net/mod.rs", "#[cfg(test)] fn f() { g(a.windows(2), windows); }"), 0);
-        assert_eq!(count("src/net/mod.rs", "#[cfg(unix)]\nmod tests { use rustix::fs; }"), 0);
+        assert_eq!(count("src/sys/net/mod.rs", r#"const A: bool = cfg!(target_os = "linux");"#), 1);
+        assert_eq!(
+            count("src/sys/net/mod.rs", "#[cfg(test)] fn f() { g(a.windows(2), windows); }"),
+            0
+        );
+        assert_eq!(count("src/sys/net/mod.rs", "#[cfg(unix)]\nmod tests { use rustix::fs; }"), 0);
         assert_eq!(count("cli/src/platform/mod.rs", "#[cfg(unix)] mod unix;"), 0);
     }
 

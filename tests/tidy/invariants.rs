@@ -6,7 +6,7 @@
 use crate::{Finding, source::Source};
 
 /// The modules of the core, to which the rule applies.
-const FOLDERS: [&str; 2] = ["src/node/", "src/remote/"];
+const FOLDERS: [&str; 2] = ["src/core/node/", "src/core/remote/"];
 /// The words, in lower case, that introduce the name of the checking function.
 const PHRASES: [&str; 2] = ["checked by `", "asserted in `"];
 
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn invariants_without_a_check_are_found() {
-        let others = [Source::new("src/node/b.rs", "fn tick() {}")];
+        let others = [Source::new("src/core/node/b.rs", "fn tick() {}")];
         let count = |path, text: &str| {
             unchecked(&Source::new(path, &format!("{text}\nfn check() {{}}")), &others).len()
         };
@@ -81,9 +81,9 @@ mod tests {
             "/// Invariant: sorted. Asserted in `tick`.",
             "/// Invariant: sorted. Asserted in `Node::missing`.",
         ] {
-            assert_eq!(count("src/node/a.rs", text), 1, "{text}");
-            assert_eq!(count("src/remote/a.rs", text), 1, "{text}");
-            assert_eq!(count("src/wal/a.rs", text), 0, "{text}");
+            assert_eq!(count("src/core/node/a.rs", text), 1, "{text}");
+            assert_eq!(count("src/core/remote/a.rs", text), 1, "{text}");
+            assert_eq!(count("src/storage/wal/a.rs", text), 0, "{text}");
         }
         for text in [
             "/// Invariant: sorted. Checked by `check`.",
@@ -92,7 +92,7 @@ mod tests {
             "//! See \"Invariants\".",
             "struct Invariant;",
         ] {
-            assert_eq!(count("src/node/a.rs", text), 0, "{text}");
+            assert_eq!(count("src/core/node/a.rs", text), 0, "{text}");
         }
     }
 }

@@ -84,7 +84,7 @@ fn all_code() -> &'static [Source] {
         let folders =
             ["src", "cli", "testkit", "tests", "examples", "benches", "tools", "fuzz", "anchors"];
         let all = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
-        all.filter(|file| file.path != "src/proto.rs").collect()
+        all.filter(|file| file.path != "src/base/proto.rs").collect()
     });
     &CODE
 }

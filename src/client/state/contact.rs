@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::request::SubmitError;
+use crate::core::request::SubmitError;
 
 /// The host's latest report, which its followers show as their error.
 #[derive(Debug, Default)]

@@ -15,8 +15,8 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    task::{Clock, Notify, Subscription, Timer, Timers},
-    time::as_micros,
+    base::time::as_micros,
+    sys::task::{Clock, Notify, Subscription, Timer, Timers},
 };
 
 /// The deadline of one session or lease, with the means to wake its observers.

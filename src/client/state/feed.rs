@@ -16,10 +16,12 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    id::Zxid,
-    op::{Content, EventKind},
-    path::Path,
-    task::Notify,
+    base::{
+        id::Zxid,
+        op::{Content, EventKind},
+        path::Path,
+    },
+    sys::task::Notify,
 };
 
 /// The changes after a snapshot, kept until every follower has read them.
@@ -250,7 +252,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::Stat;
+    use crate::base::op::Stat;
 
     type Znodes = BTreeMap<Path, Arc<Content>>;
 

@@ -20,6 +20,12 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    base::{
+        cost::{self, Unit},
+        id::Zxid,
+        op::{Detail, Event, EventKind, Filter, Identities, Stat},
+        path::Path,
+    },
     client::{
         Error,
         state::{
@@ -28,12 +34,8 @@ use crate::{
             stream::Changes,
         },
     },
-    cost::{self, Unit},
-    id::Zxid,
-    op::{Detail, Event, EventKind, Filter, Identities, Stat},
-    path::Path,
-    request::{Caller, Watch},
-    task::Notify,
+    core::request::{Caller, Watch},
+    sys::task::Notify,
 };
 
 /// The state of one followed path, which the host writes and its handles read.

@@ -3,12 +3,16 @@
 use std::{fmt, time::Duration};
 
 use crate::{
+    base::{
+        id::{Secret, SessionId, Zxid},
+        op::{Identities, Outcome, Txn},
+    },
     client::{Changes, Error},
-    id::{Secret, SessionId, Zxid},
-    op::{Identities, Outcome, Txn},
-    remote::Outgoing,
-    request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
-    task::{Guarded, guarded},
+    core::{
+        remote::Outgoing,
+        request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
+    },
+    sys::task::{Guarded, guarded},
 };
 
 /// A request from a client of a gateway. Each gets one response, except

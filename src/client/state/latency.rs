@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::time::as_micros;
+use crate::base::time::as_micros;
 
 /// The time from the submission of the latest successful write to its response.
 #[derive(Debug, Default)]

@@ -10,6 +10,11 @@ use std::{
 };
 
 use crate::{
+    base::{
+        id::{Secret, SessionId},
+        mutant::Mutant,
+        time::as_micros,
+    },
     client::{
         Error,
         state::{
@@ -17,10 +22,7 @@ use crate::{
             gate::{RefusalGate, Seen},
         },
     },
-    id::{Secret, SessionId},
-    mutant::Mutant,
-    request::Detach,
-    time::as_micros,
+    core::request::Detach,
 };
 
 /// The credentials for attaching a session elsewhere. Protect the secret like a password.

@@ -5,11 +5,12 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::{
-    cost::{self, Unit},
-    namespace::Contents,
-    op::Content,
-    path::Path,
-    remote::ZnodeEntry,
+    base::{
+        cost::{self, Unit},
+        op::Content,
+        path::Path,
+    },
+    core::{namespace::Contents, remote::ZnodeEntry},
 };
 
 /// The followed znodes at one zxid. Cloning is cheap.

@@ -11,10 +11,12 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Event, EventList},
+    },
     client::Error,
-    id::Zxid,
-    op::{Event, EventList},
-    task::{Guarded, LoopThread, block_on, wake},
+    sys::task::{Guarded, LoopThread, block_on, wake},
 };
 
 /// The events of one transaction.

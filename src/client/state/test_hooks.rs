@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::node::DiskUse;
+use crate::core::node::DiskUse;
 
 /// The values that a test shares with one host.
 #[derive(Debug, Default)]

@@ -16,10 +16,10 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    base::op::Txn,
     client::state::session::SessionCell,
-    op::Txn,
-    session::{Error, NodeGone, written::Written},
-    task::HostSignal,
+    core::session::{Error, NodeGone, written::Written},
+    sys::task::HostSignal,
 };
 
 /// A service's queue of writes, as its host sees it. The queue alone decides their order.

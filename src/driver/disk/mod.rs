@@ -18,17 +18,17 @@ pub(super) use self::{
     queue::Queue,
     spawned::{Executor, JOB_LOST, Spawn},
 };
-pub(super) use crate::disk::jobs::{ClosedFlag, Job, JobResult};
+pub(super) use crate::storage::disk::jobs::{ClosedFlag, Job, JobResult};
 use crate::{
+    base::id::NodeId,
     client::Completion,
-    disk::{
+    core::node::{DiskUse, Write},
+    driver::{BackgroundTask, BackgroundTaskDone, DiskTimer, Log},
+    storage::disk::{
         jobs::{self, Observer, RETRY_INTERVAL},
         log::WriteError,
     },
-    driver::{BackgroundTask, BackgroundTaskDone, DiskTimer, Log},
-    id::NodeId,
-    node::{DiskUse, Write},
-    task::HostSignal,
+    sys::task::HostSignal,
 };
 
 /// The host's interface to its log.

@@ -17,7 +17,7 @@ use crossbeam_channel::Receiver;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Job, JobResult, JobRunner, RETRY_INTERVAL};
-use crate::{driver::run_loop::RunLoop, node::DiskUse, task::HostSignal};
+use crate::{core::node::DiskUse, driver::run_loop::RunLoop, sys::task::HostSignal};
 
 /// The jobs for a log, and their results.
 #[derive(Debug)]

@@ -21,14 +21,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{ClosedFlag, Job, JobResult, JobRunner, RETRY_INTERVAL};
 use crate::{
+    base::id::NodeId,
     client::{Completion, completion::Promise},
+    core::node::DiskUse,
     driver::{
         BackgroundTask, BackgroundTaskDone,
         background::{DISK_TIMEOUT, TASKS_MAX},
     },
-    id::NodeId,
-    node::DiskUse,
-    task::{HostSignal, block_on, guarded},
+    sys::task::{HostSignal, block_on, guarded},
 };
 
 /// A function that runs a blocking closure elsewhere.

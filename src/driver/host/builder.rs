@@ -14,15 +14,15 @@ use super::{
     manual::{Manual, Outbox},
 };
 use crate::{
+    base::config::Config,
     client::Completion,
-    config::Config,
     driver::{
         Inbox, Storage, Transport,
         disk::{Executor, JOB_LOST, Spawn},
         random::RandomSource,
     },
-    store::StoreError,
-    task::Clock,
+    storage::store::StoreError,
+    sys::task::Clock,
 };
 
 /// A builder for a [`Host`] on the application's own loop and transport. It starts no thread and

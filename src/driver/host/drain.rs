@@ -2,11 +2,11 @@
 
 use super::Host;
 use crate::{
+    core::node::{Message, Ready},
     driver::{
         BackgroundTask, Transport,
         disk::{Disk, Job, JobResult},
     },
-    node::{Message, Ready},
 };
 
 impl Host {

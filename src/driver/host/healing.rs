@@ -10,14 +10,16 @@ use slog::{info, warn};
 
 use super::Host;
 use crate::{
-    client::NodeGone,
-    config::{Config, ConfigError},
-    dispatch::Dispatcher,
-    driver::numbered::{
-        Action, Controller, MODULUS, Peers, Role, StoreFacts, StoreState, Supervisor,
+    base::{
+        config::{Config, ConfigError},
+        id::NodeId,
     },
-    id::NodeId,
-    node::{Node, OpenError, Restored},
+    client::NodeGone,
+    core::node::{Node, OpenError, Restored},
+    driver::{
+        dispatch::Dispatcher,
+        numbered::{Action, Controller, MODULUS, Peers, Role, StoreFacts, StoreState, Supervisor},
+    },
 };
 
 /// The state that only a self-healing host has.
@@ -237,7 +239,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClusterId, store::MemoryStore, task::Clock};
+    use crate::{ClusterId, storage::store::MemoryStore, sys::task::Clock};
 
     /// The supervisor's request to replace the node waits for the writes in flight. Meanwhile, a
     /// founder may obtain the state of a cluster, which a replacement would lose.

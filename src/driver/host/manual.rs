@@ -14,12 +14,11 @@ use parking_lot::Mutex;
 
 use super::{Host, Turn};
 use crate::{
+    base::time::Now,
     client::Completion,
-    driver::disk::Executor,
-    driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now},
-    node::{Ended, Message},
-    task::HostSignal,
-    time::Now,
+    core::node::{Ended, Message},
+    driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now, disk::Executor},
+    sys::task::HostSignal,
 };
 
 /// The state that only a host without a transport has.

@@ -27,13 +27,14 @@ use std::{
 pub use self::{builder::HostBuilder, manual::Woken, open::HostError};
 use self::{healing::Healing, manual::Manual};
 use crate::{
+    base::{id::NodeId, op::Identities, time::Now},
     client::{Client, NodeGone, Shared, completion::Failure, mailbox::Calls},
-    disk::jobs::SCRUB_INTERVAL,
-    dispatch::Dispatcher,
+    core::node::{Ended, Message, Mistake, Node},
     driver::{
         BackgroundTask, BackgroundTaskDone, Inbox, Meter, Probes, SystemClock, Transport,
         clock::TurnClock,
         disk::{ClosedFlag, Disk, Job, Queue},
+        dispatch::Dispatcher,
         handle_loop::HandleLoop,
         inbox::Arrivals,
         loop_waker::LoopWaker,
@@ -42,11 +43,8 @@ use crate::{
         server::Server,
         transport::{NameProbes, Sockets},
     },
-    id::NodeId,
-    net::LoopHandle,
-    node::{Ended, Message, Mistake, Node},
-    op::Identities,
-    time::Now,
+    storage::disk::jobs::SCRUB_INTERVAL,
+    sys::net::LoopHandle,
 };
 
 /// A node together with its log, its transport and the requests of its client handles.
@@ -111,7 +109,7 @@ pub struct Host {
     background_tasks: Vec<BackgroundTask>,
     /// The events of the calls that the project's simulations make on the node itself.
     #[cfg(quorate_dev)]
-    pub(crate) call_events: Vec<crate::node::Event>,
+    pub(crate) call_events: Vec<crate::core::node::Event>,
     /// The time until which the host keeps publishing views after the last read of one. `None`
     /// while no view is published.
     publish_until: Option<Duration>,
@@ -340,7 +338,7 @@ impl Host {
 
     #[cfg(test)]
     pub(super) fn without_entropy(mut self) -> Self {
-        let none = crate::dispatch::Entropy::new(|| Err("none".into()));
+        let none = crate::driver::dispatch::Entropy::new(|| Err("none".into()));
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), none);
         self
     }
@@ -351,7 +349,7 @@ impl Host {
     }
 
     #[cfg(test)]
-    pub(super) fn log_status(&self) -> Option<crate::wal::WalStatus> {
+    pub(super) fn log_status(&self) -> Option<crate::storage::wal::WalStatus> {
         match self.disk.log()? {
             super::Log::Wal(wal) => Some(wal.status()),
             _ => None,

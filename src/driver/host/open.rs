@@ -9,18 +9,15 @@ use thiserror::Error;
 
 use super::{Host, healing::Healing};
 use crate::{
+    base::config::{Config, ConfigError},
     client::{Shared, mailbox::Calls},
-    config::{Config, ConfigError},
-    disk::DiskOpenError,
-    dispatch::Dispatcher,
+    core::node::{Node, OpenError, Restored},
     driver::{
         Differs, HostContext, Inbox, Log, Meter, SystemClock, Transport, clock::TurnClock,
-        disk::Disk, inbox::Arrivals, random::RandomSource, server::Server,
+        disk::Disk, dispatch::Dispatcher, inbox::Arrivals, random::RandomSource, server::Server,
     },
-    node::{Node, OpenError, Restored},
-    store::StoreError,
-    task::Clock,
-    wal::WalError,
+    storage::{disk::DiskOpenError, store::StoreError, wal::WalError},
+    sys::task::Clock,
 };
 
 /// An error from opening a host.

@@ -8,11 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::Host;
 use crate::{
+    base::time::{Now, with_margin},
     client::{Error, Shared, call::Call, mailbox::GivenUp, state::writes::WriteQueue},
+    core::{node::Message, wire::ReportMessage},
     driver::{handle_loop::HandleLoop, probes::reports},
-    node::Message,
-    time::{Now, with_margin},
-    wire::ReportMessage,
 };
 
 impl HandleLoop for Host {

@@ -10,7 +10,11 @@ use std::{
 };
 
 use super::Host;
-use crate::{mutant::Mutant, request::Endpoint as _, task::HOST_SLEEP_MAX, time::Now};
+use crate::{
+    base::{mutant::Mutant, time::Now},
+    core::request::Endpoint as _,
+    sys::task::HOST_SLEEP_MAX,
+};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the

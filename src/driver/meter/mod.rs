@@ -20,13 +20,14 @@ use self::series::Series;
 #[cfg(feature = "tcp")]
 pub(super) use self::{placeholder::PlaceholderMeter, series::Gauges};
 use crate::{
+    base::{id::NodeId, op::OpError},
     client::mailbox::Mailbox,
+    core::{
+        node::{Node, Output, Ready, Role, SnapshotWrite, Status, Write},
+        request::{RequestError, SubmitError},
+    },
     driver::{Link, SystemClock, Traffic, Transport},
-    id::NodeId,
-    node::{Node, Output, Ready, Role, SnapshotWrite, Status, Write},
-    op::OpError,
-    request::{RequestError, SubmitError},
-    task::Clock,
+    sys::task::Clock,
 };
 
 /// The metrics of one host.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::series::Series;
-use crate::{driver::Link, id::NodeId, node::MemberEntry};
+use crate::{base::id::NodeId, core::node::MemberEntry, driver::Link};
 
 type Members = BTreeMap<NodeId, MemberEntry>;
 

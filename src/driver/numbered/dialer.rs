@@ -7,9 +7,11 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use super::{Action, Addresses, ensemble::of_server, is_same_server, server};
 use crate::{
-    collections::{CollectOrdered, SmallMap},
-    id::NodeId,
-    node::Status,
+    base::{
+        collections::{CollectOrdered, SmallMap},
+        id::NodeId,
+    },
+    core::node::Status,
 };
 
 /// The state of a transport's connection to one member id.

@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Role, configure, is_same_server};
 use crate::{
-    config::{Config, ConfigBuilder},
-    id::{ClusterId, NodeId},
-    node::Status,
+    base::{
+        config::{Config, ConfigBuilder},
+        id::{ClusterId, NodeId},
+    },
+    core::node::Status,
 };
 
 /// The `host:port` of each member or server.

@@ -7,7 +7,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::node::bootstrap_check::REQUEST_LIFETIME;
+use crate::core::node::bootstrap_check::REQUEST_LIFETIME;
 
 /// The name of the request in a data directory. It is that of ZooKeeper's marker file.
 pub const FOUNDING_REQUEST: &str = "initialize";

@@ -26,12 +26,15 @@ pub use self::{
     store_dir::{OpenStore, StoreDir},
     supervisor::{Action, JoinReason, Opening, Role, Stop, StoreAction, StoreFacts, Supervisor},
 };
-use crate::{config::ConfigBuilder, id::NodeId, node::bootstrap_check};
+use crate::{
+    base::{config::ConfigBuilder, id::NodeId},
+    core::node::bootstrap_check,
+};
 
 /// The `slog` tag of the log record of a bootstrap, by which the command line recognizes it.
 pub const BOOTSTRAP_TAG: &str = bootstrap_check::BOOTSTRAP_TAG;
 /// The `slog` tag of the log record that gives the cause of an election.
-pub const ELECTION_TAG: &str = crate::node::ELECTION_TAG;
+pub const ELECTION_TAG: &str = crate::core::node::ELECTION_TAG;
 
 /// Ids that are equal modulo this number belong to one server.
 pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is not 0");
@@ -62,7 +65,7 @@ pub fn replacement(id: NodeId, random: u64) -> NodeId {
 
 /// Returns whether `id` is not the first member id of its server.
 fn is_replacement(id: NodeId) -> bool {
-    crate::node::is_replacement(id, MODULUS)
+    crate::core::node::is_replacement(id, MODULUS)
 }
 
 /// The number of multiples of [`MODULUS`] from which a new id is drawn. It keeps ids below 2^53, so

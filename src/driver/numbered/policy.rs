@@ -11,10 +11,9 @@ use std::{
 
 use super::{is_replacement, is_same_server};
 use crate::{
+    base::{id::NodeId, mutant::Mutant},
     client::{Client, Completion},
-    id::NodeId,
-    mutant::Mutant,
-    node::Status,
+    core::node::Status,
 };
 
 /// The owner of the one change that is in flight. It has no thread, clock or socket.

@@ -6,7 +6,7 @@
 //! Invariant: a store that has met a cluster never becomes a founder's, because it could then start
 //! a second cluster.
 
-use crate::{id::NodeId, node::Restored};
+use crate::{base::id::NodeId, core::node::Restored};
 
 /// The contents of a server's store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

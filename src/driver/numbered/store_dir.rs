@@ -11,10 +11,10 @@ use std::{
 
 use super::{Opening, Role, StoreAction, StoreFacts, StoreState, is_same_server};
 use crate::{
+    base::id::{ClusterId, NodeId},
+    core::node::Restored,
     driver::Log,
-    id::{ClusterId, NodeId},
-    node::Restored,
-    wal::{Fs, FsFile, Wal, WalError, WalOptions, is_store_file},
+    storage::wal::{Fs, FsFile, Wal, WalError, WalOptions, is_store_file},
 };
 
 /// The data directory of a server. It carries out the decisions of its

@@ -12,8 +12,8 @@ use super::{
     choose_start, dialer::Dialer, ensemble::of_server, policy::next_change, replacement,
 };
 use crate::{
-    id::NodeId,
-    node::{Ended, Status, Waiting},
+    base::id::NodeId,
+    core::node::{Ended, Status, Waiting},
 };
 
 /// The decisions of one process of `quorate serve`, or of a self-healing host.

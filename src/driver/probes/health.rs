@@ -8,8 +8,8 @@ use std::{
 use thiserror::Error;
 
 use crate::{
-    id::NodeId,
-    node::{NotReady, Status, Waiting},
+    base::id::NodeId,
+    core::node::{NotReady, Status, Waiting},
 };
 
 /// The liveness and readiness of a member. Each `Err` holds the reason as text;

@@ -22,22 +22,25 @@ use std::{
 
 use parking_lot::Mutex;
 
-pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
-pub(crate) use self::permission::Permission;
+pub(crate) use self::{health::RESPONSE_TIMEOUT, permission::Permission};
 use self::{
     shared_check::SharedCheck,
     stopping::{Remainder, StopRequest, Voters},
 };
 use crate::{
+    base::{
+        collections::{CollectOrdered, SmallMap},
+        id::NodeId,
+    },
     client::Client,
-    collections::{CollectOrdered, SmallMap},
+    core::{
+        node::{Mistake, Node, Role, Status, Waiting},
+        request::listed,
+        wire::ReportMessage,
+    },
     driver::{Transport, numbered},
-    id::NodeId,
-    node::{Mistake, Node, Role, Status, Waiting},
-    request::listed,
-    task::Clock,
-    wire::ReportMessage,
+    sys::task::Clock,
 };
 
 /// The liveness, readiness and pre-stop probes of a host. See

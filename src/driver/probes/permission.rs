@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 
 use super::reserved::ReservedZnodes;
 use crate::{
+    base::{
+        id::NodeId,
+        op::{Check, Guard, Op, Txn, reserved},
+        path::Path,
+        time::as_micros,
+    },
     client::Client,
-    id::NodeId,
-    namespace::View,
-    op::{Check, Guard, Op, Txn, reserved},
-    path::Path,
-    request::Consistency,
-    task::Notify,
-    time::as_micros,
+    core::{namespace::View, request::Consistency},
+    sys::task::Notify,
 };
 
 /// The state of the permission, which the successive hosts of a member share with its health

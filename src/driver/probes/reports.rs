@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::stopping::voters;
 use crate::{
-    collections::CollectOrdered,
-    id::NodeId,
-    node::{Message, Node, Role, Status},
-    wire::ReportMessage,
+    base::{collections::CollectOrdered, id::NodeId},
+    core::{
+        node::{Message, Node, Role, Status},
+        wire::ReportMessage,
+    },
 };
 
 /// Returns a request for a report to each other voter.

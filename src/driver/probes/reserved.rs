@@ -4,9 +4,11 @@
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{CreateMode, Identities, Op, OpError, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Error, Written},
-    op::{CreateMode, Identities, Op, OpError, Txn},
-    path::Path,
 };
 
 /// A superuser's client, which is exempt from ACLs. Only the transactions that go through this

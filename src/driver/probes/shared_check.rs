@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use crate::task::Notify;
+use crate::sys::task::Notify;
 
 /// The latest run of a check. At most one is in progress.
 #[derive(Debug)]

@@ -11,13 +11,17 @@ use super::{
     reserved::ReservedZnodes,
 };
 use crate::{
+    base::{
+        id::NodeId,
+        mutant::Mutant,
+        op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
+    },
     client::Client,
-    id::NodeId,
-    mutant::Mutant,
-    node::{Status, Waiting},
-    op::{Check, CreateMode, Guard, Lifetime, Op, Txn, reserved},
-    request::Consistency,
-    task::Until,
+    core::{
+        node::{Status, Waiting},
+        request::Consistency,
+    },
+    sys::task::Until,
 };
 
 /// One request for the permission.

@@ -4,7 +4,7 @@
 //! The tests edit the status that the probes have last seen.
 
 use super::*;
-use crate::{ClusterId, Config, Host, node::MemberEntry, store::MemoryStore};
+use crate::{ClusterId, Config, Host, core::node::MemberEntry, storage::store::MemoryStore};
 
 fn id(id: u64) -> NodeId {
     NodeId::new(id).unwrap()

@@ -9,10 +9,9 @@ use parking_lot::Mutex;
 
 use super::{DISK_TIMEOUT, RunLoop, RunningHost, Spawner};
 use crate::{
+    core::node::{Ended, Node},
     driver::{Host, HostContext, PlaceholderEndpoint, PlaceholderMeter},
-    net::LoopHandle,
-    node::{Ended, Node},
-    task::HostSignal,
+    sys::{net::LoopHandle, task::HostSignal},
 };
 
 /// A handle for supplying the successive hosts of a member.

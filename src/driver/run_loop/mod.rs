@@ -23,14 +23,16 @@ use parking_lot::Mutex;
 #[cfg(feature = "tcp")]
 pub(crate) use self::hosts::HostSequence;
 use crate::{
+    core::node::Ended,
     driver::{
         Host, SystemClock,
         background::{DISK_TIMEOUT, TaskQueue},
         disk::Queue,
     },
-    net::{EventLoop, LoopHandle},
-    node::Ended,
-    task::HostSignal,
+    sys::{
+        net::{EventLoop, LoopHandle},
+        task::HostSignal,
+    },
 };
 
 /// A member's run loop, which turns a host and serves sockets between turns.

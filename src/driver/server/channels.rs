@@ -20,17 +20,21 @@ use bytes::Bytes;
 
 use super::route::Route;
 #[cfg(any(test, feature = "sim"))]
-use crate::invariant::{SCAN_MAX, ensure};
+use crate::base::invariant::{SCAN_MAX, ensure};
 use crate::{
-    cost::{self, Spent, Unit},
-    flow::TURN_WORK_MAX,
-    mutant::Mutant,
-    op::Identities,
-    remote::{
-        CLIENT_SILENCE_MAX, Channel, ClientMessage, ConnectionBacklog, ConnectionEvent, Packet,
-        RemoteQueue,
+    base::{
+        cost::{self, Spent, Unit},
+        flow::TURN_WORK_MAX,
+        mutant::Mutant,
+        op::Identities,
     },
-    wire::FRAME_BYTES_MAX,
+    core::{
+        remote::{
+            CLIENT_SILENCE_MAX, Channel, ClientMessage, ConnectionBacklog, ConnectionEvent, Packet,
+            RemoteQueue,
+        },
+        wire::FRAME_BYTES_MAX,
+    },
 };
 
 /// A message from a client, with the identities that the application has established for it.
@@ -386,8 +390,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 mod tests {
     use super::*;
     use crate::{
-        invariant::assert_detected,
-        remote::{ServerMessage, ServerPayload},
+        base::invariant::assert_detected,
+        core::remote::{ServerMessage, ServerPayload},
     };
 
     // In these tests, 1,200 is the size limit of packets. `Channels::new` gets the boot nonce 0, so
@@ -435,7 +439,7 @@ mod tests {
     /// Returns channels with one working connection, on which client 1 has sent a valid message.
     fn established() -> Channels {
         let mut frame = Vec::new();
-        ClientMessage { number: 1, what: crate::remote::ClientPayload::More }.put(&mut frame);
+        ClientMessage { number: 1, what: crate::core::remote::ClientPayload::More }.put(&mut frame);
         let mut channels = after_frame(frame.into());
         assert!(!is_disconnected(&mut channels));
         channels

@@ -23,26 +23,30 @@ use foldhash::fast::FixedState;
 
 use super::loads::ip_address;
 use crate::{
+    base::{
+        collections::{SmallMap, SmallMapExt},
+        flow::{Flow, Source},
+        id::{Secret, SessionId, Zxid},
+        op::{EventKind, Filter, Identities, OpError},
+        path::Path,
+    },
     client::{
         Changes, Error, NodeGone,
         state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
-    collections::{SmallMap, SmallMapExt},
-    dispatch::{
+    core::{
+        node::Node,
+        request::{
+            Attachment, Caller, ClientKind, ClientLoad, Detach, Endpoint, Load, Output, Read,
+            Request, RequestError, Seq, SessionEndpoint, SubmitError, Ticket, Watch, WatchId,
+        },
+        session::attached::SessionWrite,
+    },
+    driver::dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, WatchOwner},
         sessions::Sessions,
     },
-    flow::{Flow, Source},
-    id::{Secret, SessionId, Zxid},
-    node::Node,
-    op::{EventKind, Filter, Identities, OpError},
-    path::Path,
-    request::{
-        Attachment, Caller, ClientKind, ClientLoad, Detach, Endpoint, Load, Output, Read, Request,
-        RequestError, Seq, SessionEndpoint, SubmitError, Ticket, Watch, WatchId,
-    },
-    session::attached::SessionWrite,
 };
 
 /// The open gateways of a member.

@@ -6,11 +6,15 @@ use parking_lot::Mutex;
 
 use super::Server;
 use crate::{
-    collections,
-    dispatch::routes::{Routed, Routes},
-    node::Node,
-    op::{Identities, Identity},
-    request::{ClientKind, ClientLoad, ClientLoads, Load},
+    base::{
+        collections,
+        op::{Identities, Identity},
+    },
+    core::{
+        node::Node,
+        request::{ClientKind, ClientLoad, ClientLoads, Load},
+    },
+    driver::dispatch::routes::{Routed, Routes},
 };
 
 impl Server {

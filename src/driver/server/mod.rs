@@ -19,13 +19,12 @@ use self::{channels::Channels, gateways::Gateways, remote::RemoteServer};
 pub(super) use self::{channels::ClientPacket, route::Route};
 use crate::{
     client::{NodeGone, call::Call},
-    dispatch::{
+    core::{node::Node, request::Output},
+    driver::dispatch::{
         Dispatcher,
         ids::{ClientProtocol, ConnectionId},
         routes::{Routed, Routes},
     },
-    node::Node,
-    request::Output,
 };
 
 /// The part of a host that serves the clients of gateways, and remote clients.

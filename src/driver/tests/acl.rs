@@ -8,11 +8,12 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
+    base::{
+        id::Secret,
+        op::{Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights},
+    },
     client::{Changes, Completion, SessionKey, Watcher},
-    id::Secret,
-    namespace::View,
-    op::{Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights},
-    request::Consistency::Linearizable,
+    core::{namespace::View, request::Consistency::Linearizable},
 };
 
 const HASH: &str = "hash-that-nobody-may-see";
@@ -129,7 +130,7 @@ fn a_handle_has_the_permissions_of_its_identities() {
 
 /// Converts the error of a view to that of a request.
 fn op(error: OpError) -> Error {
-    crate::request::RequestError::Op(error).into()
+    crate::core::request::RequestError::Op(error).into()
 }
 
 /// Runs the hosts for 100 ms, and returns the watcher's next changes, if there are any.
@@ -293,7 +294,9 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     let (masked, _) = ask!(testbed, world, get_acl(&at, Linearizable)).expect("it may be read");
     assert!(matches!(&masked.grants()[0].principal, Principal::Digest(id) if id.hash() == "x"));
     let in_txn = ask!(testbed, world, txn(Op::GetAcl { path: at.clone() }.into())).expect("read");
-    let crate::op::Outcome::Acl { acl: read_acl, .. } = &in_txn.outcome else { panic!("an ACL") };
+    let crate::base::op::Outcome::Acl { acl: read_acl, .. } = &in_txn.outcome else {
+        panic!("an ACL")
+    };
     assert_eq!(read_acl, &masked, "a transaction masks the hash too");
     show(&(hers, masked, in_txn, &made));
     // These two writes fail, so that errors are shown too.

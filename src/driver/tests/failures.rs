@@ -7,11 +7,10 @@ use std::path::Path as FsPath;
 
 use super::*;
 use crate::{
+    base::{config::Limits, id::Secret},
     client::{Completion, Written},
-    config::Limits,
-    id::Secret,
-    node::{DiskFault, Ended},
-    wal::{Fault, Fs, MemoryFs, Wal, WalOptions},
+    core::node::{DiskFault, Ended},
+    storage::wal::{Fault, Fs, MemoryFs, Wal, WalOptions},
 };
 
 /// The directory of each member's log.

@@ -5,9 +5,11 @@
 
 use super::*;
 use crate::{
+    base::{
+        id::{Secret, SessionId},
+        op::{Identities, Outcome},
+    },
     client::{Gateway, GatewayAnswer, GatewayEvent, GatewayRequest, SessionKey},
-    id::{Secret, SessionId},
-    op::{Identities, Outcome},
 };
 
 /// Returns the next response for a gateway client, skipping renewals.
@@ -179,8 +181,8 @@ fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
 #[test]
 fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one() {
     let mut sole = Testbed::sole_voter(|config| {
-        let limits = crate::config::Limits::default();
-        config.limits(crate::config::Limits {
+        let limits = crate::base::config::Limits::default();
+        config.limits(crate::base::config::Limits {
             pending_count_max: 4_096,
             request_ticks_max: 30,
             ..limits

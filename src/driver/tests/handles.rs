@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::{client::Completion, config::ConfigError, node::ReadOp};
+use crate::{base::config::ConfigError, client::Completion, core::node::ReadOp};
 
 /// The missing ancestors of a contender's znode are created as containers, which are deleted
 /// a grace period after their last child.
@@ -225,5 +225,5 @@ fn a_sequential_create_numbers_whatever_the_mode() {
         // The sequence number has ten digits.
         assert!(name.len() == "/n-".len() + 10, "{name}");
     }
-    assert_eq!(path("/").join(""), Err(crate::path::PathError::EmptyName));
+    assert_eq!(path("/").join(""), Err(crate::base::path::PathError::EmptyName));
 }

@@ -7,9 +7,8 @@
 
 use super::*;
 use crate::{
+    base::{id::Secret, op::Identities},
     client::{GatewayAnswer, GatewayEvent, GatewayRequest, Lease},
-    id::Secret,
-    op::Identities,
 };
 
 const TTL: Duration = Duration::from_secs(3);

@@ -42,7 +42,7 @@ fn a_lease_lives_while_its_handle_does_and_is_revoked_alone() {
     let owned = testbed.wait(lease.owned(None)).expect("it lives");
     assert_eq!(
         owned,
-        crate::op::Owned { paths: vec![here.clone(), path("/seq-0000000001")], resume: None }
+        crate::base::op::Owned { paths: vec![here.clone(), path("/seq-0000000001")], resume: None }
     );
     let other = lease.clone();
     let revoked = lease.revoke();
@@ -123,7 +123,7 @@ fn a_lease_moves_with_its_session() {
     assert_eq!(testbed.wait(again.remaining()).expect("it lives").nodes, 1);
     let both = testbed.wait(there.lease(lease.id())).expect("it lives");
     assert!(is_held(&both), "handles share what is known");
-    let nobody = crate::id::LeaseId::new(1 << 50).expect("small");
+    let nobody = crate::base::id::LeaseId::new(1 << 50).expect("small");
     let none = testbed.wait(there.lease(nobody)).expect_err("never granted");
     assert!(none.to_string().contains("no lease"), "{none}");
     testbed.wait(there.close()).expect("closed");

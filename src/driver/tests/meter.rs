@@ -8,7 +8,7 @@ use metrics::{
 };
 
 use super::*;
-use crate::node::{SnapshotWrite, Write};
+use crate::core::node::{SnapshotWrite, Write};
 
 /// The interval between publications.
 const INTERVAL: Duration = Duration::from_secs(1);

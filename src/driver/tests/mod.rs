@@ -37,14 +37,18 @@ use testkit::executor::Polled;
 use super::*;
 use crate::{
     ClusterId, Config, NodeId, Now, Path, Zxid,
+    base::{
+        id::{Boot, StoreId},
+        op::{Check, CreateMode, Filter, Guard, LimitName, List, Op, OpError, Txn},
+    },
     client::{Client, Error, Session},
-    id::{Boot, StoreId},
-    node::{Restored, Role},
-    op::{Check, CreateMode, Filter, Guard, LimitName, List, Op, OpError, Txn},
-    recipes::{Layout, State},
-    request::{Consistency, Detach, RequestError, SubmitError},
-    store::MemoryStore,
-    task::Clock,
+    core::{
+        node::{Restored, Role},
+        recipes::{Layout, State},
+        request::{Consistency, Detach, RequestError, SubmitError},
+    },
+    storage::store::MemoryStore,
+    sys::task::Clock,
 };
 
 fn id(id: u64) -> NodeId {
@@ -56,12 +60,15 @@ fn path(text: &str) -> Path {
 }
 
 /// Returns limits with which no request times out in real time, even with a tick of 10 ms.
-fn patient_limits() -> crate::config::Limits {
-    crate::config::Limits { request_ticks_max: 12_000, ..crate::config::Limits::default() }
+fn patient_limits() -> crate::base::config::Limits {
+    crate::base::config::Limits {
+        request_ticks_max: 12_000,
+        ..crate::base::config::Limits::default()
+    }
 }
 
 /// Returns the configuration of member 1 as the only voter, which bootstraps without a wait.
-fn sole_founder() -> crate::config::ConfigBuilder {
+fn sole_founder() -> crate::base::config::ConfigBuilder {
     Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true)
 }
 
@@ -82,7 +89,7 @@ impl Testbed {
 
     /// Like `new`, with the configuration of each host changed by `set`.
     pub(crate) fn configured(
-        set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
+        set: fn(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
     ) -> Self {
         let mut testbed = Self::unturned(set);
         testbed.run(Duration::from_secs(3));
@@ -90,7 +97,9 @@ impl Testbed {
     }
 
     /// Returns three hosts at time 0, before their first turn.
-    fn unturned(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
+    fn unturned(
+        set: fn(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
+    ) -> Self {
         let board = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let hosts = (1..=3).map(|n| Some(host_with(n, &board, &now, set))).collect();
@@ -107,14 +116,17 @@ impl Testbed {
     }
 
     /// Returns only the first host, which has no transport and has not been turned.
-    fn of_one(config: crate::config::ConfigBuilder, set: fn(HostBuilder) -> HostBuilder) -> Self {
+    fn of_one(
+        config: crate::base::config::ConfigBuilder,
+        set: fn(HostBuilder) -> HostBuilder,
+    ) -> Self {
         Self::of_one_on(MemoryStore::new(), config, set)
     }
 
     /// Like `of_one`, on the given storage.
     fn of_one_on(
         storage: impl Into<Storage>,
-        config: crate::config::ConfigBuilder,
+        config: crate::base::config::ConfigBuilder,
         set: impl FnOnce(HostBuilder) -> HostBuilder,
     ) -> Self {
         let now = Arc::new(Mutex::new(Duration::ZERO));
@@ -132,7 +144,9 @@ impl Testbed {
     }
 
     /// Returns a cluster of one voter, once it is ready.
-    fn sole_voter(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
+    fn sole_voter(
+        set: fn(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
+    ) -> Self {
         Self::of_one(set(sole_founder()), |builder| builder).ready()
     }
 
@@ -215,7 +229,7 @@ fn host_with(
     n: u64,
     board: &MemoryNetwork,
     now: &Arc<Mutex<Duration>>,
-    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
+    set: impl FnOnce(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
 ) -> Host {
     let boot = Boot { counter: 1, nonce: n };
     let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
@@ -228,7 +242,7 @@ fn host_on(
     n: u64,
     board: &MemoryNetwork,
     now: &Arc<Mutex<Duration>>,
-    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
+    set: impl FnOnce(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
 ) -> Host {
     host_in(Inbox::new(), store, n, (board, now), set)
 }
@@ -239,7 +253,7 @@ fn host_in(
     (log, restored): (Log, Restored),
     n: u64,
     (board, now): (&MemoryNetwork, &Arc<Mutex<Duration>>),
-    set: impl FnOnce(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder,
+    set: impl FnOnce(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
 ) -> Host {
     let config = Config::founding(ClusterId::named("testbed"), id(n), [1, 2, 3].map(id))
         .found_at_once(true)

@@ -10,13 +10,13 @@ use std::{collections::BTreeSet, io, path::Path as FsPath};
 
 use super::*;
 use crate::{
+    base::id::Lineage,
+    core::node::{Ended, MemberEntry, Node, Status},
     driver::numbered::{
         self, Action, Addresses, Change, Connection, Controller, Ensemble, MODULUS, Opening, Stop,
         StoreAction, StoreDir, StoreFacts, StoreState, Supervisor,
     },
-    id::Lineage,
-    node::{Ended, MemberEntry, Node, Status},
-    wal::{Fs, Keep, MemoryFs},
+    storage::wal::{Fs, Keep, MemoryFs},
 };
 
 /// A member id of server 2 after the loss of its store.
@@ -353,7 +353,7 @@ fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
 }
 
 /// Returns the configuration of the first of three servers, with the backup of another cluster.
-fn restoring_server() -> crate::config::ConfigBuilder {
+fn restoring_server() -> crate::base::config::ConfigBuilder {
     let mut old = Testbed::sole_voter(|config| config);
     let backup: Vec<_> = old.host(1).node().image().chunks().collect();
     let config = Config::restoring(ClusterId::named("testbed"), id(1), [id(1)], backup);
@@ -367,7 +367,7 @@ fn a_self_healing_server_listens_before_it_restores_despite_found_at_once() {
     let mut server = Testbed::of_one(restoring_server(), HostBuilder::self_healing);
     server.run(Duration::from_millis(100));
     // `Calls` means that the founder is listening for members of an existing cluster.
-    assert_eq!(server.host(1).node().status().waiting, Some(crate::node::Waiting::Calls));
+    assert_eq!(server.host(1).node().status().waiting, Some(crate::core::node::Waiting::Calls));
 }
 
 /// The command line of release 0.4 can be built with this library. It runs the policy without

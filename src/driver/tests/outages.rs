@@ -1,7 +1,7 @@
 //! Requests time out during outages, and shutdown completes all pending requests.
 
 use super::*;
-use crate::request::Unknown;
+use crate::core::request::Unknown;
 
 /// A TTL with which no session expires during a test.
 const LONG: Duration = Duration::from_secs(30);

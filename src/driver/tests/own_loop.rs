@@ -9,9 +9,8 @@ use std::{
 
 use super::*;
 use crate::{
-    config::Limits,
-    op::Identities,
-    wal::{Fault, MemoryFs, Wal},
+    base::{config::Limits, op::Identities},
+    storage::wal::{Fault, MemoryFs, Wal},
 };
 
 #[test]
@@ -128,7 +127,7 @@ fn wal(fs: &MemoryFs) -> (Wal, Restored) {
 type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce() + Send>>>>;
 
 /// Returns a sole voter whose disk jobs wait in the returned list.
-fn with_disk_jobs(fs: &MemoryFs, config: crate::config::ConfigBuilder) -> (Testbed, Jobs) {
+fn with_disk_jobs(fs: &MemoryFs, config: crate::base::config::ConfigBuilder) -> (Testbed, Jobs) {
     let jobs = Jobs::default();
     let queue = Arc::clone(&jobs);
     let spawn = move |job| queue.lock().unwrap().push(job);
@@ -143,7 +142,7 @@ fn run_jobs(jobs: &Jobs) {
 }
 
 /// Returns a sole founder that takes a snapshot, in several chunks, after a write of 10,000 bytes.
-fn with_early_snapshots() -> crate::config::ConfigBuilder {
+fn with_early_snapshots() -> crate::base::config::ConfigBuilder {
     let limits = Limits::default();
     sole_founder().limits(Limits { snapshot_log_bytes: 4_096, snapshot_chunk_bytes: 512, ..limits })
 }

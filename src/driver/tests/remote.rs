@@ -6,14 +6,18 @@
 
 use super::*;
 use crate::{
+    base::{
+        config::Limits,
+        id::{Secret, SessionId},
+        op::Identities,
+    },
     client::{GatewayRequest, call::Call},
-    config::Limits,
-    id::{Secret, SessionId},
-    op::Identities,
-    remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
-    request::{
-        AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Detach, Read, ReadOp,
-        ReadOutcome, Request, Seq, SubmitError, Watch,
+    core::{
+        remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
+        request::{
+            AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Detach, Read,
+            ReadOp, ReadOutcome, Request, Seq, SubmitError, Watch,
+        },
     },
 };
 
@@ -37,7 +41,9 @@ impl Server {
     }
 
     /// Returns a sole voter to which `OWNER` and `OTHER` are connected.
-    fn connected(set: fn(crate::config::ConfigBuilder) -> crate::config::ConfigBuilder) -> Self {
+    fn connected(
+        set: fn(crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder,
+    ) -> Self {
         let mut server = Self::on(Testbed::sole_voter(set));
         server.connect(OWNER);
         server.connect(OTHER);

@@ -12,8 +12,8 @@ use super::{
     *,
 };
 use crate::{
-    node::Waiting,
-    wal::{Fault, Fs, MemoryFs},
+    core::node::Waiting,
+    storage::wal::{Fault, Fs, MemoryFs},
 };
 
 /// Shrinks the disk to its present files and 4 KiB, which is too little for another segment. The

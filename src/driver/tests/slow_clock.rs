@@ -10,9 +10,9 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
+    base::config::Limits,
     client::{Completion, LeaseState},
-    config::Limits,
-    store::MemoryStore,
+    storage::store::MemoryStore,
 };
 
 const TICK: Duration = Duration::from_millis(10);

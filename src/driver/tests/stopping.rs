@@ -3,11 +3,11 @@
 
 use super::*;
 use crate::{
+    base::op::reserved,
     driver::probes::{
         Permission,
         stopping::{Remainder, StopRequest, Voters},
     },
-    op::reserved,
 };
 
 /// Voters whose remainder is always the same.

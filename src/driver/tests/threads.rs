@@ -14,11 +14,10 @@ use testkit::wait::{DEADLINE, NEVER, until_some as until};
 
 use super::*;
 use crate::{
+    base::{config::Limits, op::OpError},
     client::{Completion, Written},
-    config::Limits,
-    node::{Ended, Waiting},
-    op::OpError,
-    wal::{Fs, FsFile, MemoryFs, Wal, WalOptions},
+    core::node::{Ended, Waiting},
+    storage::wal::{Fs, FsFile, MemoryFs, Wal, WalOptions},
 };
 
 /// An in-memory disk whose syncs can be made to stall or panic.
@@ -318,7 +317,7 @@ fn a_disk_thread_that_panics_ends_its_node() {
 struct NullTransport(Arc<FaultControl>);
 
 impl Transport for NullTransport {
-    fn send(&mut self, _: crate::node::Message) {}
+    fn send(&mut self, _: crate::core::node::Message) {}
 
     fn flush(&mut self) {
         self.0.loop_is_away.store(!is_loops_thread(), Ordering::SeqCst);
@@ -425,7 +424,7 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
 struct FaultyTransport(MemoryTransport, Arc<AtomicBool>);
 
 impl Transport for FaultyTransport {
-    fn send(&mut self, message: crate::node::Message) {
+    fn send(&mut self, message: crate::core::node::Message) {
         assert!(!self.1.load(Ordering::SeqCst), "the transport's code has a bug");
         self.0.send(message);
     }
@@ -472,7 +471,7 @@ fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
 #[test]
 fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let root = tempfile::tempdir().expect("a directory");
-    let start = |config: crate::config::ConfigBuilder, dir: &str| {
+    let start = |config: crate::base::config::ConfigBuilder, dir: &str| {
         let (config, inbox) = (config.build().expect("valid"), Inbox::new());
         let line = MemoryNetwork::new().connect(id(1), inbox.clone());
         let host = Host::builder(config)
@@ -503,12 +502,12 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     #[cfg(feature = "tcp")]
     {
         // A restored member refuses writes while it knows of another cluster with its name.
-        let conflict = crate::node::Conflict { address: "peer:7001".into(), lineage: None };
+        let conflict = crate::core::node::Conflict { address: "peer:7001".into(), lineage: None };
         drop(new.client().on_node(|node| node.set_conflict(Some(conflict))));
         let refused = new.client().set(&path("/7"), "split", None).wait();
         assert!(matches!(
             refused,
-            Err(Error::Submit(crate::request::SubmitError::Conflict { .. }))
+            Err(Error::Submit(crate::core::request::SubmitError::Conflict { .. }))
         ));
     }
     new.stop();
@@ -550,7 +549,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
     }
 
     impl Transport for Silent {
-        fn send(&mut self, _: crate::node::Message) {}
+        fn send(&mut self, _: crate::core::node::Message) {}
     }
 
     for operation in [Operation::Read, Operation::Unlock] {
@@ -594,7 +593,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         // A failed write to the disk ends the host. The fault is armed anew in each attempt,
         // because it may hit a background task instead of the client's write.
         until("the drop of the host", || {
-            fs.disk.arm(&[crate::wal::Fault::FailWrite(1)]);
+            fs.disk.arm(&[crate::storage::wal::Fault::FailWrite(1)]);
             drop(client.set(&Path::root(), "", None));
             (Arc::strong_count(&host_alive) == 1).then_some(())
         });

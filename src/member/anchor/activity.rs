@@ -7,7 +7,10 @@
 use std::time::Duration;
 
 use super::{Facts, InstanceStanding, Record, State};
-use crate::{client::state::services::ScheduleCounts, id::Lineage, time::Downtime};
+use crate::{
+    base::{id::Lineage, time::Downtime},
+    client::state::services::ScheduleCounts,
+};
 
 /// One instance's knowledge of the active time. Wall-clock times are durations since the Unix
 /// epoch.

@@ -6,10 +6,12 @@ use std::{cmp::Reverse, time::Duration};
 
 use super::{AnchorCall, Record};
 use crate::{
-    consensus::OfferId,
-    id::{Lineage, NodeId},
+    base::id::{Lineage, NodeId},
+    core::{
+        consensus::OfferId,
+        node::{PermitNeeds, PermitRequest, Status},
+    },
     member::introduction::{Introduction, LogPosition},
-    node::{PermitNeeds, PermitRequest, Status},
 };
 
 /// The instance's knowledge from other sources than its anchor.

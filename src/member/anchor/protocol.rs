@@ -36,17 +36,14 @@ use super::{
     rescue::AnchoredRescue,
 };
 use crate::{
-    config::RecoveryWait,
-    consensus::Commit,
-    id::Lineage,
+    base::{config::RecoveryWait, id::Lineage, mutant::Mutant},
+    core::{consensus::Commit, node::Status},
     member::{
         introduction::{InstanceStage, LogPosition},
         rescue::RescueError,
         rescue_request::{Requester, RescueRequest},
         settings::Settings,
     },
-    mutant::Mutant,
-    node::Status,
     service::Survey,
 };
 

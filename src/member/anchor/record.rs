@@ -6,12 +6,15 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use thiserror::Error;
 
 use crate::{
-    collections::{CollectOrdered, SmallMap},
-    config::address::is_address,
-    config::{MEMBERS_MAX, RecoveryWait, StoredPosition},
-    consensus::{Commit, OfferId},
-    id::{Lineage, NodeId},
-    node::ListedVoters,
+    base::{
+        collections::{CollectOrdered, SmallMap},
+        config::{MEMBERS_MAX, RecoveryWait, StoredPosition, address::is_address},
+        id::{Lineage, NodeId},
+    },
+    core::{
+        consensus::{Commit, OfferId},
+        node::ListedVoters,
+    },
 };
 
 /// The contents of an anchor.

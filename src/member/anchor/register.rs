@@ -14,7 +14,10 @@ use super::{
     activity::Activity,
     record::{Record, State},
 };
-use crate::{consensus::Commit, id::Lineage, mutant::Mutant};
+use crate::{
+    base::{id::Lineage, mutant::Mutant},
+    core::consensus::Commit,
+};
 
 /// A call to the anchor. It cancels the previous one, if that is still running.
 #[derive(Clone, PartialEq, Eq, Debug)]

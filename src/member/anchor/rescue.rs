@@ -12,13 +12,11 @@ use super::{
     register::Register,
 };
 use crate::{
-    config::ANCHORED_TTL_MAX,
-    id::Lineage,
+    base::{config::ANCHORED_TTL_MAX, id::Lineage, mutant::Mutant},
     member::{
         rescue::{PROBING_TIME, RescueError},
         rescue_request::RescueRequest,
     },
-    mutant::Mutant,
 };
 
 /// A rescue in progress, on the instance that has received the request.

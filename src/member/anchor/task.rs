@@ -18,7 +18,7 @@ use futures_lite::future::or;
 use parking_lot::Mutex;
 
 use super::{Anchor, AnchorCall, AnchorReply, AnchorRequest};
-use crate::task::{Guarded, HostSignal, guarded, wake};
+use crate::sys::task::{Guarded, HostSignal, guarded, wake};
 
 /// Receives the number and the reply of each call that finishes.
 pub(in crate::member) type OnReply = Box<dyn Fn(u64, AnchorReply) + Send + Sync>;

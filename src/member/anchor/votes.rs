@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use crate::{
-    config::ANCHORED_TTL_MAX, id::NodeId, member::reconcile::ClusterChange, mutant::Mutant,
+    base::{config::ANCHORED_TTL_MAX, id::NodeId, mutant::Mutant},
+    member::reconcile::ClusterChange,
 };
 
 /// The leader's view of its cluster.

@@ -13,10 +13,12 @@ use sha2::{Digest as _, Sha256};
 
 use super::Builder;
 use crate::{
-    config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
+    base::{
+        config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
+        path::Path,
+    },
     member::{Anchor, MemberError, anchor::UnspawnedTask, settings::AnchorSettings},
-    path::Path,
-    platform::system::boot_id,
+    sys::platform::system::boot_id,
 };
 
 /// # Instances without disks or names

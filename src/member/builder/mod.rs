@@ -28,21 +28,23 @@ use super::{
     settings::{Settings, node_id},
 };
 use crate::{
-    collections::CollectOrdered,
-    config::{
-        Config, ConfigBuilder,
-        address::{host_if_port_0, is_address, normalize},
-        default_logger,
+    base::{
+        collections::CollectOrdered,
+        config::{
+            Config, ConfigBuilder,
+            address::{host_if_port_0, is_address, normalize},
+            default_logger,
+        },
+        id::{ClusterId, NodeId},
+        op::{FOUNDERS_MAX, Identities},
     },
     driver::{Driver, Host, HostContext, Inbox, SystemClock},
-    id::{ClusterId, NodeId},
-    op::{FOUNDERS_MAX, Identities},
     service::Service,
-    tcp::{
+    storage::wal::{Fs, MemoryFs, OsFs},
+    transport::tcp::{
         ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpError, TcpHandle, TcpOptions,
         TcpTransport,
     },
-    wal::{Fs, MemoryFs, OsFs},
 };
 
 /// # Starting
@@ -194,7 +196,7 @@ impl Builder {
         Self::in_process("standalone", network, MemoryFs::new())
             // With a reclaimed session, a restart during development need not wait for the old
             // locks. Reclaiming needs the kernel's boot id, which not every system has.
-            .reclaim_session(crate::platform::system::HAS_BOOT_ID)
+            .reclaim_session(crate::sys::platform::system::HAS_BOOT_ID)
     }
 
     /// Returns the builder of a founder that stores its data on `disk`.
@@ -471,7 +473,7 @@ impl Builder {
 
     /// Lets remote clients with this identity bypass ACLs, take backups and change the membership.
     /// Each call adds one. There is no superuser by default.
-    pub fn superuser(mut self, identity: crate::op::Identity) -> Self {
+    pub fn superuser(mut self, identity: crate::base::op::Identity) -> Self {
         self.transport.superusers.push(identity);
         self
     }
@@ -494,7 +496,7 @@ impl Builder {
 
     /// Enables mutual TLS between the instances.
     #[cfg(feature = "tls-no-provider")]
-    pub fn certificates(mut self, certificates: crate::tls::MemberCertificates) -> Self {
+    pub fn certificates(mut self, certificates: crate::transport::tls::MemberCertificates) -> Self {
         self.transport.certificates = Some(certificates);
         self
     }
@@ -785,5 +787,5 @@ fn anchor_handler(
 }
 
 fn random() -> Result<[u8; 16], MemberError> {
-    crate::random::bytes().map_err(|why| MemberError::NoRandomness { why })
+    crate::sys::random::bytes().map_err(|why| MemberError::NoRandomness { why })
 }

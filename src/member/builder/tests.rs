@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
+    base::op::{DigestId, Identity},
     member::tests::anchored::InMemory,
-    op::{DigestId, Identity},
 };
 
 #[test]

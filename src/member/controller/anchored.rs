@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Action, Controller, ISOLATION_MAX, TransportAction};
 use crate::{
-    collections,
+    base::{collections, id::Lineage},
+    core::node::{Role, Status, bootstrap_check::RECENT},
     driver::probes::stopping::voters,
-    id::Lineage,
     member::{
         anchor::{
             AnchorReply, Facts, InstanceStanding, MemberFacts, Protocol, Step, Successor, VOTERS,
@@ -17,7 +17,6 @@ use crate::{
         introduction::{Anchored, InstanceStage, Introduction},
         lifecycle::{Lifecycle, LifecycleEvent},
     },
-    node::{Role, Status, bootstrap_check::RECENT},
 };
 
 impl Controller {

@@ -6,10 +6,8 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use super::Controller;
 use crate::{
-    config::MEMBERS_MAX,
-    id::Lineage,
+    base::{config::MEMBERS_MAX, id::Lineage, mutant::Mutant},
     member::introduction::{InstanceStage, Introduction},
-    mutant::Mutant,
 };
 
 /// The clusters that an instance without data has met.

@@ -8,14 +8,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Controller, TurnReport};
 use crate::{
-    collections::{self, CollectOrdered},
+    base::collections::{self, CollectOrdered},
+    core::node::{Conflict, Status, bootstrap_check::BootstrapWait},
     member::{
         discovery::list,
         introduction::{InstanceStage, Introduction},
         own_address::DNS_CACHE_MAX,
         peers::Peers,
     },
-    node::{Conflict, Status, bootstrap_check::BootstrapWait},
 };
 
 /// Returns a member of a cluster that has replaced this one in a rescue. A peer's `succeeded` lists

@@ -5,8 +5,9 @@ use std::{mem, net::IpAddr, time::Duration};
 
 use super::Controller;
 use crate::{
-    collections::SmallMap, config::MEMBERS_MAX, id::NodeId, member::introduction::Introduction,
-    mutant::Mutant, node::bootstrap_check::RECENT,
+    base::{collections::SmallMap, config::MEMBERS_MAX, id::NodeId, mutant::Mutant},
+    core::node::bootstrap_check::RECENT,
+    member::introduction::Introduction,
 };
 
 /// This instance's knowledge of copies of its peers, and of being a copy itself.

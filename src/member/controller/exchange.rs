@@ -11,8 +11,7 @@ use std::{
 
 use super::Controller;
 use crate::{
-    collections::CollectOrdered,
-    id::NodeId,
+    base::{collections::CollectOrdered, id::NodeId, mutant::Mutant},
     member::{
         directory::Location,
         discovery,
@@ -21,8 +20,7 @@ use crate::{
         peers::{Responder, STILL_STARTING},
         rescue,
     },
-    mutant::Mutant,
-    tcp::{Answer, ProbeError, ProbeOutcome},
+    transport::tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 impl Controller {

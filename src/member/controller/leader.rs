@@ -11,17 +11,19 @@ use super::{
     track_records::{Sighting, TrackRecords},
 };
 use crate::{
-    collections::{CollectOrdered, SmallMap},
+    base::{
+        collections::{CollectOrdered, SmallMap},
+        id::NodeId,
+        op::VoterChange,
+    },
+    core::node::{Role, Status, Waiting},
     driver::probes::stopping::voters,
-    id::NodeId,
     member::{
         anchor::{ClusterView, MemberView},
         directory::Location,
         introduction::{InstanceStage, Introduction},
         reconcile::{ClusterChange, ObservedMember, ObservedMembership},
     },
-    node::{Role, Status, Waiting},
-    op::VoterChange,
 };
 
 /// The state that the controller keeps in order to change the membership while its node leads.

@@ -4,11 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::Controller;
 use crate::{
-    collections::CollectOrdered,
+    base::{collections::CollectOrdered, id::NodeId},
+    core::node::{Role, Status, Waiting},
     driver::probes::stopping::voters,
-    id::NodeId,
     member::{introduction::InstanceStage, lifecycle::Lifecycle},
-    node::{Role, Status, Waiting},
 };
 
 impl Controller {

@@ -8,15 +8,17 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use super::{Action, Controller, NodeStart};
 use crate::{
-    collections::{CollectOrdered, SmallMap},
-    id::NodeId,
+    base::{
+        collections::{CollectOrdered, SmallMap},
+        id::NodeId,
+    },
+    core::node::{Role, Status, bootstrap_check::search_interval},
     member::{
         anchor::AnchorCall,
         directory::Location,
         introduction::{InstanceStage, Introduction},
         lifecycle::Lifecycle,
     },
-    node::{Role, Status, bootstrap_check::search_interval},
 };
 
 /// The state of the transport.

@@ -29,9 +29,11 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::links::{Links, TransportAction};
-pub(crate) use self::quorum::stop_request;
 use self::{callers::MetClusters, copies::Copies, leader::LeaderState};
+pub(crate) use self::{
+    links::{Links, TransportAction},
+    quorum::stop_request,
+};
 use super::{
     anchor::{Patience, Protocol, Record, UnstartedStore},
     copy_check::CopyCheck,
@@ -47,14 +49,18 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    consensus::OfferId,
-    id::{Lineage, NodeId},
-    mutant::Mutant,
-    node::{
-        OwnerReport, PermitNeeds, PermitRequest, Status, Waiting,
-        bootstrap_check::{BootstrapApproval, BootstrapCheck},
+    base::{
+        id::{Lineage, NodeId},
+        mutant::Mutant,
+        op::VoterList,
     },
-    op::VoterList,
+    core::{
+        consensus::OfferId,
+        node::{
+            OwnerReport, PermitNeeds, PermitRequest, Status, Waiting,
+            bootstrap_check::{BootstrapApproval, BootstrapCheck},
+        },
+    },
 };
 
 /// A step that the owner of the controller must carry out.

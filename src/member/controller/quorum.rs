@@ -10,11 +10,10 @@ use parking_lot::Mutex;
 
 use super::Controller;
 use crate::{
+    base::{collections::CollectOrdered, id::NodeId},
     client::Client,
-    collections::CollectOrdered,
+    core::node::{Role, Status},
     driver::probes::stopping::{Remainder, StopRequest, Voters, voters},
-    id::NodeId,
-    node::{Role, Status},
 };
 
 /// Creates an instance's request to stop. `wake` makes its controller take a turn.

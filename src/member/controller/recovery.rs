@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::{
-    config::RecoveryWait,
+    base::config::RecoveryWait,
+    core::node::{Status, Waiting},
     driver::probes::stopping::voters,
     member::{introduction::InstanceStage, reconcile::ClusterChange},
-    node::{Status, Waiting},
 };
 
 impl Controller {

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use super::{Action, Controller, ISOLATION_MAX, STARTING, conflicts};
 use crate::{
-    id::Lineage,
+    base::{id::Lineage, mutant::Mutant},
+    core::node::bootstrap_check::{self, BootstrapWait},
     member::{
         copy_check::Verdict,
         discovery::{self, Decision, Discovery, find_cluster},
@@ -23,8 +24,6 @@ use crate::{
         lifecycle::{Lifecycle, LifecycleEvent},
         rescue::SurvivorView,
     },
-    mutant::Mutant,
-    node::bootstrap_check::{self, BootstrapWait},
 };
 
 impl Controller {

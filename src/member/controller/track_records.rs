@@ -6,7 +6,10 @@
 
 use std::time::Duration;
 
-use crate::{collections::SmallMap, id::NodeId, member::anchor::PROBATION};
+use crate::{
+    base::{collections::SmallMap, id::NodeId},
+    member::anchor::PROBATION,
+};
 
 /// The track record of the current process of each member.
 #[derive(Debug, Default)]

@@ -5,17 +5,19 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Controller, leader::LeaderState};
 use crate::{
+    base::{
+        id::NodeId,
+        mutant::Mutant,
+        op::{VoterChange, VoterList},
+        release::Release,
+    },
+    core::node::Status,
     driver::probes::stopping::voters,
-    id::NodeId,
     member::{
         discovery::describe_address,
         introduction::InstanceStage,
         reconcile::{ObservedMember, ObservedMembership},
     },
-    mutant::Mutant,
-    node::Status,
-    op::{VoterChange, VoterList},
-    release::Release,
 };
 
 /// The reason why the leader does not accept a list of voters now.

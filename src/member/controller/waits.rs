@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::{
+    base::id::NodeId,
+    core::node::Waiting,
     driver::probes::stopping::voters,
-    id::NodeId,
     member::{
         anchor::Protocol,
         announcement,
         introduction::{InstanceStage, Introduction},
     },
-    node::Waiting,
 };
 
 impl Controller {

@@ -8,11 +8,16 @@ use slog::{info, warn};
 
 use super::{Instance, finished};
 use crate::{
-    config::{
-        ANCHORED_TTL_MAX, AnchoredStart, Config, RecoveryWait, recovery::round_up_to_seconds,
+    base::{
+        config::{
+            ANCHORED_TTL_MAX, AnchoredStart, Config, RecoveryWait, recovery::round_up_to_seconds,
+        },
+        id::{Lineage, NodeId, Zxid},
+        mutant::Mutant,
+        time::Downtime,
     },
+    core::namespace::RESTORE_JUMP,
     driver::Host,
-    id::{Lineage, NodeId, Zxid},
     member::{
         MemberError,
         anchor::{KeptData, Record, SpaceShortage, State, running_record},
@@ -21,10 +26,7 @@ use crate::{
         introduction::LogPosition,
         succession::RescuedState,
     },
-    mutant::Mutant,
-    namespace::RESTORE_JUMP,
-    time::Downtime,
-    wal::{NEW_STORE_BYTES, WalError},
+    storage::wal::{NEW_STORE_BYTES, WalError},
 };
 
 /// The contents of the file `SURVIVOR`.

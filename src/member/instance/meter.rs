@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-use crate::task::guarded;
+use crate::sys::task::guarded;
 
 /// A publisher of these metrics. Dropping it clears the gauges, so that no alert keeps firing.
 #[derive(Debug)]

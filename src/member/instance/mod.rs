@@ -33,14 +33,18 @@ use super::{
     succession::Succession,
 };
 use crate::{
+    base::{
+        config::{Config, ConfigBuilder},
+        op::{Identities, Stat},
+        path::Path,
+    },
     client::{self, Client, Completion, local::LocalCall},
-    config::{Config, ConfigBuilder},
+    core::{
+        node::{Ended, FinalState, Node, OwnerReport, PermitRequest, Restored, Status},
+        request::Consistency,
+    },
     driver::{Host, HostError, Log, PlaceholderEndpoint},
-    node::{Ended, FinalState, Node, OwnerReport, PermitRequest, Restored, Status},
-    op::{Identities, Stat},
-    path::Path,
-    request::Consistency,
-    wal::WalError,
+    storage::wal::WalError,
 };
 
 /// Customizes the configuration of each node.

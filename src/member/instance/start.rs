@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::Instance;
 use crate::{
-    config::{ANCHORED_TTL_MAX, RecoveryWait},
+    base::config::{ANCHORED_TTL_MAX, RecoveryWait},
+    core::request::RequestError,
     member::{anchor::OUTAGE_MARGIN, controller::STARTING},
-    request::RequestError,
 };
 
 impl Instance {

@@ -7,9 +7,16 @@ use slog::{error, warn};
 
 use super::Instance;
 use crate::{
-    config::{Config, ConfigBuilder},
+    base::{
+        config::{Config, ConfigBuilder},
+        id::NodeId,
+        time::doubled,
+    },
+    core::node::{
+        DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status,
+        bootstrap_check::BootstrapApproval,
+    },
     driver::{Host, HostError},
-    id::NodeId,
     member::{
         MemberError,
         anchor::UnstartedStore,
@@ -19,12 +26,7 @@ use crate::{
         introduction::LogPosition,
         succession::RescuedState,
     },
-    node::{
-        DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status,
-        bootstrap_check::BootstrapApproval,
-    },
-    time::doubled,
-    wal::WalError,
+    storage::wal::WalError,
 };
 
 /// The stores on which no node runs yet, and the history of the instance's repairs.
@@ -321,7 +323,7 @@ impl Instance {
 
     /// Saves the state of the stopped node's store, and starts a new cluster from that state.
     fn rescue(&mut self, now: Duration) -> Result<Host, MemberError> {
-        let missing = WalError::Missing { file: self.dir.path.join(crate::wal::MANIFEST) };
+        let missing = WalError::Missing { file: self.dir.path.join(crate::storage::wal::MANIFEST) };
         let store = self.dir.open_store()?.ok_or(missing)?;
         let config = (self.configure)(self.config_for(&store)).build()?;
         let (state, _) = RescuedState::extract(config, store)?;

@@ -5,12 +5,13 @@
 
 use super::{Instance, finished};
 use crate::{
+    base::{
+        id::{Lineage, Zxid},
+        op::{Op, Txn},
+    },
     client::{Completion, Written},
+    core::{namespace::View, node::FinalState},
     driver::probes::reserved::ReservedZnodes,
-    id::{Lineage, Zxid},
-    namespace::View,
-    node::FinalState,
-    op::{Op, Txn},
     service::Survey,
 };
 

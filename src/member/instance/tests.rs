@@ -9,21 +9,22 @@
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use super::*;
-use crate::member::anchor::Patience;
 use crate::{
+    base::{
+        id::{Boot, ClusterId, Lineage, NodeId, StoreId},
+        op::CreateMode,
+        time::Now,
+    },
     driver::{HostContext, Inbox, MemoryNetwork, probes::stopping::Remainder},
-    id::{Boot, ClusterId, Lineage, NodeId, StoreId},
     member::{
-        anchor::{AnchorReply, AnchorRequest, Record, State},
+        anchor::{AnchorReply, AnchorRequest, Patience, Record, State},
         data_dir::{ANCHORED, FOUNDING, REPAIRS, RESCUED},
         introduction::{InstanceStage, Introduction},
         settings::{AnchorSettings, Settings},
         succession::RescuedState,
     },
-    op::CreateMode,
-    tcp::{Answer, ProbeOutcome},
-    time::Now,
-    wal::{Fault, MANIFEST, MemoryFs},
+    storage::wal::{Fault, MANIFEST, MemoryFs},
+    transport::tcp::{Answer, ProbeOutcome},
 };
 
 /// The lineage of a cluster that the instance has not founded.

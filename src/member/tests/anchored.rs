@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
 use super::*;
-use crate::{config::Limits, op::Identities};
+use crate::base::{config::Limits, op::Identities};
 
 /// An anchor in memory. Its clones share the record.
 #[derive(Clone, Default)]
@@ -140,7 +140,8 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
 
     // A damaged store is replaced even if there is no peer, so that a rescue can run there. The
     // instance then waits for the member at the address in the record.
-    std::fs::write(world.data.path().join("1").join(crate::wal::MANIFEST), [0; 200]).unwrap();
+    std::fs::write(world.data.path().join("1").join(crate::storage::wal::MANIFEST), [0; 200])
+        .unwrap();
     let damaged = anchored("1").start().unwrap();
     until("it looks for its cluster", || damaged.waiting().filter(|why| why.contains("127.0.0.1")));
 }

@@ -9,10 +9,10 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
-    config::ConfigBuilder,
+    base::config::ConfigBuilder,
     driver::Driver,
-    store::MemoryStore,
-    tcp::{
+    storage::store::MemoryStore,
+    transport::tcp::{
         ClusterSecret, TcpOptions, TcpTransport,
         test_names::{name_of, point},
     },

@@ -32,9 +32,9 @@ use testkit::{
 use super::*;
 use crate::{
     ClusterId, Config, NodeId,
+    base::op::CreateMode,
+    core::request::Consistency,
     driver::{Host, Inbox},
-    op::CreateMode,
-    request::Consistency,
 };
 
 /// The options that the instances of one cluster share, and the parent of their directories.
@@ -74,10 +74,10 @@ fn asked(builder: Builder) -> Member {
 }
 
 /// Sets timeouts that a busy machine does not reach: 2 s for elections, and 60 s for requests.
-fn patient(config: crate::config::ConfigBuilder) -> crate::config::ConfigBuilder {
-    config.election_ticks(40).limits(crate::config::Limits {
+fn patient(config: crate::base::config::ConfigBuilder) -> crate::base::config::ConfigBuilder {
+    config.election_ticks(40).limits(crate::base::config::Limits {
         request_ticks_max: 1_200,
-        ..crate::config::Limits::default()
+        ..crate::base::config::Limits::default()
     })
 }
 
@@ -148,7 +148,7 @@ fn a_promotion_that_would_be_undone_is_refused_and_a_sole_voter_is_a_warning() {
     let second = world.start("2", &at[1]);
     ready(&[&second]);
     let learner = second.client().status().wait().expect("it runs").id;
-    let refused = Err(crate::request::SubmitError::FoundersVote.into());
+    let refused = Err(crate::core::request::SubmitError::FoundersVote.into());
     for member in [&first, &second] {
         assert_eq!(member.client().promote_when_ready(learner, DEADLINE).wait(), refused);
         assert_eq!(member.client().demote(learner).wait(), refused);
@@ -441,7 +441,7 @@ fn a_value_followed_before_the_bootstrap_is_available_after_it() {
 
 #[test]
 fn options_of_the_transport_do_not_take_the_secret_away() {
-    use crate::tcp::{ClusterSecret, TcpOptions, TcpRefusal};
+    use crate::transport::tcp::{ClusterSecret, TcpOptions, TcpRefusal};
     // An *unproven* peer is one that has not shown the secret, as `stranger` here.
     for accepts_unproven in [false, true] {
         let at: [String; 2] = addresses();
@@ -489,12 +489,12 @@ fn members_write_their_znodes_whatever_clients_do() {
     let refused = all[1].put("/quorate/stopping", "x").wait().expect_err("it is reserved");
     assert!(!refused.is_transient() && refused.to_string().contains("reserved"), "{refused}");
     // This ACL lets no client create a znode below the root. The members must still be able to.
-    let grant = crate::op::Grant {
-        principal: crate::op::Principal::World,
-        rights: crate::op::Rights::ADMIN,
+    let grant = crate::base::op::Grant {
+        principal: crate::base::op::Principal::World,
+        rights: crate::base::op::Rights::ADMIN,
     };
-    let acl = crate::op::Acl::new([grant]).expect("one grant");
-    let lock_out = crate::op::Op::SetAcl { path: crate::Path::root(), acl, version: None };
+    let acl = crate::base::op::Acl::new([grant]).expect("one grant");
+    let lock_out = crate::base::op::Op::SetAcl { path: crate::Path::root(), acl, version: None };
     all[1].client().txn(lock_out.into()).wait().expect("the root has no ACL yet");
     until("it may stop", || all[0].may_stop().ok());
     until("the refusal", || {
@@ -524,7 +524,7 @@ fn followed_values_watches_and_states_are_streams() -> Result<(), crate::Error> 
     let world = World::new(&["127.0.0.1:0".to_owned()]);
     let member = world.start("data", "127.0.0.1:0");
     let mut value = member.follow("/a").wait()?.into_stream();
-    let filter = crate::op::Filter::Node("/a".parse()?);
+    let filter = crate::base::op::Filter::Node("/a".parse()?);
     let mut watcher = member.client().watch(filter, None).wait()?;
     let session = member.client().open_session(NEVER).wait()?;
     let mut states = session.states();

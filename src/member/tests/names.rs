@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use super::*;
 use crate::{
     Client,
-    tcp::{Connect, test_names::name_of},
+    transport::tcp::{Connect, test_names::name_of},
 };
 
 /// Starts a sole founder, and reads from it through a name whose `first` address leads elsewhere.
@@ -37,7 +37,7 @@ fn a_client_gets_past_a_frozen_process_at_the_first_address() {
 fn a_client_with_tls_gets_past_a_frozen_process_at_the_first_address() {
     use testkit::certificates::Authority;
 
-    use crate::tls::{Certificates, MemberCertificates};
+    use crate::transport::tls::{Certificates, MemberCertificates};
 
     // The certificate has the DNS name of a member of the cluster `tests`, has the subject `one`,
     // and expires in 2040.

@@ -6,7 +6,7 @@ use std::{fmt, io, sync::atomic::AtomicBool};
 use super::*;
 use crate::{
     Consistency, Error, Path,
-    tcp::{ANY_NODE, DiscoveryHandler},
+    transport::tcp::{ANY_NODE, DiscoveryHandler},
 };
 
 /// A logger that panics on one thread while its flag is set, as `println!` does on a closed pipe.

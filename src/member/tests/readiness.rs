@@ -3,7 +3,10 @@
 //! A *probe* here is a call of `health` or `may_stop`, as an orchestrator would make it.
 
 use super::*;
-use crate::{member::builder::InProcess, node::NotReady, tcp::Streams, wal::MemoryFs};
+use crate::{
+    core::node::NotReady, member::builder::InProcess, storage::wal::MemoryFs,
+    transport::tcp::Streams,
+};
 
 /// Three founders in this process, with their disks in memory. A member restarts with the same
 /// disk.
@@ -100,7 +103,7 @@ async fn the_async_probes_leave_the_runtime_free_and_agree_with_the_blocking_one
 fn the_health_of_a_member_warns_of_an_expired_certificate() {
     let member = Member::standalone().start().unwrap();
     // The times count from the Unix epoch, so this certificate has long expired.
-    let expiry = crate::node::CertificateExpiry {
+    let expiry = crate::core::node::CertificateExpiry {
         port: "member",
         ends_at: Duration::ZERO,
         renew_by: Duration::ZERO,

@@ -1,7 +1,7 @@
 //! Tests of `Builder::reclaim_session` (docs/design/instances.md, "Reclaiming a session").
 
 use super::*;
-use crate::{member::session_file::SessionFile, platform};
+use crate::{member::session_file::SessionFile, sys::platform};
 
 /// A TTL with which no session expires during a test.
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -67,8 +67,10 @@ fn the_recorded_session_is_closed_even_if_the_quorum_returns_after_a_timeout() {
 
     // Requests time out after 20 ticks, which is 1 s. These limits replace those of `patient`,
     // which also sets an election timeout that a busy machine does not reach.
-    let impatient =
-        crate::config::Limits { request_ticks_max: 20, ..crate::config::Limits::default() };
+    let impatient = crate::base::config::Limits {
+        request_ticks_max: 20,
+        ..crate::base::config::Limits::default()
+    };
     let first = world.builder("1", &at[0]).reclaim_session(true);
     let first = first.configure(move |config| patient(config).limits(impatient.clone()));
     let first = first.start().expect("it starts");

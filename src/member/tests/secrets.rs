@@ -9,15 +9,21 @@ use bytes::Bytes;
 use super::*;
 use crate::{
     Client, Service,
+    base::{
+        id::Secret,
+        op::{Acl, DigestId, Grant, Identities, Identity, Op, Principal, Rights, Txn},
+    },
+    core::{
+        node::{Node, Request},
+        remote::{ClientPayload, Password},
+        wire::{EntryKind, LogEntry},
+    },
     driver::{Driver, MemoryNetwork, Storage},
-    id::Secret,
-    node::{Node, Request},
-    op::{Acl, DigestId, Grant, Identities, Identity, Op, Principal, Rights, Txn},
-    remote::{ClientPayload, Password},
-    store::{Change, MemoryStore},
-    tcp::{ClusterSecret, TcpOptions},
-    wal::{MemoryFs, Wal},
-    wire::{EntryKind, LogEntry},
+    storage::{
+        store::{Change, MemoryStore},
+        wal::{MemoryFs, Wal},
+    },
+    transport::tcp::{ClusterSecret, TcpOptions},
 };
 
 /// Fails if the output has one of the secrets, as text or as a list of bytes.
@@ -151,7 +157,7 @@ fn requests_and_storage_hide_secrets() {
 #[test]
 #[cfg(feature = "tls")]
 fn certificates_hide_their_key() {
-    use crate::tls::{Certificates, MemberCertificates};
+    use crate::transport::tls::{Certificates, MemberCertificates};
 
     let authority = testkit::certificates::Authority::new();
     // The certificate is for the cluster `tests`, has the subject `member`, and expires in 2090.

@@ -10,6 +10,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
+    base::{id::Zxid, op::Content, path::Path},
     client::{
         Client, Completion, Error,
         state::{
@@ -17,10 +18,7 @@ use crate::{
             snapshot::Snapshot,
         },
     },
-    id::Zxid,
-    op::Content,
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{
         RETRY_DELAY,
         hidden::{WAITER_CHECK_INTERVAL, is_denied},

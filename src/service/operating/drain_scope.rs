@@ -5,10 +5,12 @@
 
 use super::{drain_marker, drain_markers};
 use crate::{
+    base::{
+        op::{Acl, Grant, Principal, Rights},
+        path::{Path, PathError},
+    },
     client::{Client, Completion},
-    op::{Acl, Grant, Principal, Rights},
-    path::{Path, PathError},
-    request::Consistency,
+    core::request::Consistency,
 };
 
 /// The jobs to which a marker applies.
@@ -156,7 +158,7 @@ const ANCESTORS_MAX: usize = 6;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{op::DigestId, recipes::layout::sequence};
+    use crate::{base::op::DigestId, core::recipes::layout::sequence};
 
     /// Parses entries such as `ann:rc`. The user `*` is everyone. The letters stand for read,
     /// write, create, delete and admin, in the order of their bits.

@@ -8,12 +8,14 @@ use futures_util::{StreamExt, TryStreamExt, future::try_join3, stream};
 
 use super::layout::{is_placeholder, placeholder};
 use crate::{
+    base::{
+        id::{LeaseId, Zxid},
+        mutant::Mutant,
+        op::{Check, CreateMode, Guard, Op, OpError, Txn},
+        path::Path,
+    },
     client::{Answer, Client, Completion, Error, Session},
-    id::{LeaseId, Zxid},
-    mutant::Mutant,
-    op::{Check, CreateMode, Guard, Op, OpError, Txn},
-    path::Path,
-    request::{Consistency, ReadOp, ReadOutcome},
+    core::request::{Consistency, ReadOp, ReadOutcome},
 };
 
 /// A znode to take from its owner, with its czxid.

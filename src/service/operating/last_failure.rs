@@ -10,10 +10,12 @@ use bytes::Bytes;
 
 use super::{Part, acl_in_force, partition_count};
 use crate::{
+    base::{
+        op::{Check, CreateMode, Guard, Op, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Error},
-    op::{Check, CreateMode, Guard, Op, Txn},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{Service, failure::STABLE_AFTER, inner::Inner, name},
 };
 

@@ -4,9 +4,11 @@
 //! (docs/design/operating.md, "Discovery").
 
 use crate::{
-    op::{Stat, reserved},
-    path::{Path, PathError},
-    recipes::layout::{is_curator_writer, is_reader, sequence},
+    base::{
+        op::{Stat, reserved},
+        path::{Path, PathError},
+    },
+    core::recipes::layout::{is_curator_writer, is_reader, sequence},
     service::recipes::Size,
 };
 

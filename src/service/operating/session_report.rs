@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 
 use super::session_records;
-use crate::{
+use crate::base::{
     id::{SessionId, Zxid},
     path::Path,
 };

@@ -9,18 +9,26 @@ use super::{
     definition::{Definition, foreign},
 };
 use crate::{
-    client::{Error, Watcher, state::session::SessionCell},
-    id::Zxid,
-    mutant::Mutant,
-    op::{
-        Check, Children, CreateMode, EventKind, Field, Filter, Guard, List, Op, Outcome, Relation,
-        Stat, Txn,
+    base::{
+        id::Zxid,
+        mutant::Mutant,
+        op::{
+            Check, Children, CreateMode, EventKind, Field, Filter, Guard, List, Op, Outcome,
+            Relation, Stat, Txn,
+        },
+        path::Path,
     },
-    path::Path,
-    request::{Consistency, Watch},
-    service::operating::{BARRIER_MARKER, Part},
-    service::{Operation, Service, inner::Inner, meter::Meter, parse_path, writes::WriteOrigin},
-    task::Until,
+    client::{Error, Watcher, state::session::SessionCell},
+    core::request::{Consistency, Watch},
+    service::{
+        Operation, Service,
+        inner::Inner,
+        meter::Meter,
+        operating::{BARRIER_MARKER, Part},
+        parse_path,
+        writes::WriteOrigin,
+    },
+    sys::task::Until,
 };
 
 /// # Barriers

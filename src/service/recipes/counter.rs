@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::definition::conflict;
 use crate::{
+    base::path::Path,
     client::Error,
-    path::Path,
     service::{Operation, Service, parse_path, writer::Writer},
 };
 

@@ -10,11 +10,12 @@ use std::{fmt, str, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{Check, CreateMode, Guard, List, Op, OpError, Stat, Txn},
+        path::Path,
+    },
     client::{Completion, Error},
-    op::{Check, CreateMode, Guard, List, Op, OpError, Stat, Txn},
-    path::Path,
-    recipes::layout::sequence,
-    request::Consistency,
+    core::{recipes::layout::sequence, request::Consistency},
     service::{inner::Inner, writer::Writer, writes::unchanged},
 };
 
@@ -363,7 +364,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        op::{Acl, Grant, Principal, Quota, Rights},
+        base::op::{Acl, Grant, Principal, Quota, Rights},
         service::{Service, tests::sole_member},
     };
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::ClaimRequest;
 use crate::{
     client::{Completion, Error, state::followed::Scope},
-    recipes::layout::{ContenderRole, first_in_queue},
+    core::recipes::layout::{ContenderRole, first_in_queue},
     service::{
         Candidate, Followed, JobOutput, Service, Term, WhileHeld,
         job::{JobCall, Kind},
@@ -14,7 +14,7 @@ use crate::{
         snapshots::Znodes,
         with_path,
     },
-    task::guarded_bytes,
+    sys::task::guarded_bytes,
 };
 
 /// # Leader election

@@ -27,20 +27,19 @@ use super::{
     definition::{check_unused, conflict},
 };
 use crate::{
+    base::{id::Zxid, mutant::Mutant, op::reserved, path::Path},
     client::Error,
-    id::Zxid,
-    mutant::Mutant,
-    namespace::{RESTORE_JUMP, may_have_been_restored},
-    op::reserved,
-    path::Path,
-    request::{Consistency, ReadOp},
+    core::{
+        namespace::{RESTORE_JUMP, may_have_been_restored},
+        request::{Consistency, ReadOp},
+    },
     service::{
         Operation, Service,
         inner::{Inner, Latch},
         parse_path,
         writer::Writer,
     },
-    task::Until,
+    sys::task::Until,
 };
 
 /// # Unique ids
@@ -301,8 +300,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::AnchoredStart,
-        id::{Lineage, Zxid},
+        base::{
+            config::AnchoredStart,
+            id::{Lineage, Zxid},
+        },
         service::tests::{sole_member, sole_member_with},
     };
 

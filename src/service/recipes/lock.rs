@@ -1,5 +1,5 @@
 //! The fair lock and the read-write lock, and the options that all locks share. The host runs their
-//! protocol (`crate::recipes`), which also serves elections.
+//! protocol (`crate::core::recipes`), which also serves elections.
 
 use std::{fmt, time::Duration};
 
@@ -11,18 +11,19 @@ use super::{
     definition::{conflict, is_marker},
 };
 use crate::{
+    base::{op::List, path::Path},
     client::Error,
-    op::List,
-    path::Path,
-    recipes::layout::{ContenderRole, sequence},
-    request::Consistency,
+    core::{
+        recipes::layout::{ContenderRole, sequence},
+        request::Consistency,
+    },
     service::{
         HeldLock, Operation, Service, Term, WhileHeld,
         job::{JobCall, Kind},
         parse_path,
         releases::Tracked,
     },
-    task::{Until, guarded_bytes},
+    sys::task::{Until, guarded_bytes},
 };
 
 /// # Locks

@@ -63,14 +63,16 @@ use super::{
     writes::{WithdrawOnDrop, WriteOrigin, WritePlan},
 };
 use crate::{
+    base::{
+        op::{CreateMode, Op, Outcome, Txn},
+        path::Path,
+    },
     client::{
         Acquire, Completion, Error, Position, Session, call::Start, completion::Promise,
         ownership::Ownership,
     },
-    op::{CreateMode, Op, Outcome, Txn},
-    path::Path,
-    recipes::{contender::OwnZnode, layout::ContenderRole},
-    task::Until,
+    core::recipes::{contender::OwnZnode, layout::ContenderRole},
+    sys::task::Until,
 };
 
 /// The steps by which one kind of recipe acquires its [`RecipeClaim`].

@@ -13,11 +13,11 @@ use std::{
 };
 
 use crate::{
+    base::path::Path,
     client::{Client, Error},
-    path::Path,
-    request::RequestError,
+    core::request::RequestError,
     service::Service,
-    task::{Notify, Until},
+    sys::task::{Notify, Until},
 };
 
 /// The timeout of one call, which all its attempts share.

@@ -15,14 +15,16 @@ use parking_lot::Mutex;
 use self::reconciler::Reconciler;
 use super::inner::Inner;
 use crate::{
+    base::{
+        id::{LeaseId, Zxid},
+        path::Path,
+    },
     client::{
         Client, Completion, Error, LeaseState, States, state::session::SessionCell,
         states::Observable,
     },
-    id::{LeaseId, Zxid},
-    path::Path,
-    request::Consistency,
-    task::{Notify, Subscription, Until, guarded_bytes},
+    core::request::Consistency,
+    sys::task::{Notify, Subscription, Until, guarded_bytes},
 };
 
 /// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the

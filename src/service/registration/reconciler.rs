@@ -16,11 +16,13 @@ use slog::warn;
 
 use super::{Entry, EntryState, Place, Refusal, Revision};
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Check, CreateMode, Guard, Op, OpError, Outcome, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Error, States, Written, state::session::SessionCell},
-    id::Zxid,
-    op::{Check, CreateMode, Guard, Op, OpError, Outcome, Txn},
-    path::Path,
-    request::{Consistency, Detach},
+    core::request::{Consistency, Detach},
     service::{
         Followed, RETRY_DELAY,
         hidden::{deleted, found_missing, is_denied},
@@ -29,7 +31,7 @@ use crate::{
         retry::Retrier,
         writes::{WriteOrigin, WritePlan},
     },
-    task::Until,
+    sys::task::Until,
 };
 
 pub(super) struct Reconciler {

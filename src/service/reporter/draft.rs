@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::{
+    base::id::Zxid,
     client::Client,
-    id::Zxid,
     service::{
         name,
         operating::{RecentFailure, SessionRecord},

@@ -6,9 +6,8 @@ use slog::{debug, info, warn};
 
 use super::{ENTRIES_MAX, changes::JobSubscription, draft::Draft};
 use crate::{
+    base::{id::Zxid, path::Path},
     client::Session,
-    id::Zxid,
-    path::Path,
     service::{
         Term,
         inner::Inner,

@@ -31,11 +31,13 @@ use super::{
     operating::{LastFailure, recipe_checksum},
 };
 use crate::{
+    base::{
+        collections::CollectOrdered,
+        cost::{self, Unit},
+        id::{SessionId, Zxid},
+        path::Path,
+    },
     client::Session,
-    collections::CollectOrdered,
-    cost::{self, Unit},
-    id::{SessionId, Zxid},
-    path::Path,
 };
 
 /// The running jobs of one service, and the recent events that the report of its session shows.

@@ -8,10 +8,12 @@ use std::{sync::Arc, time::Duration};
 
 use super::{draft::Draft, job::AGE_PRECISION};
 use crate::{
+    base::{
+        id::SessionId,
+        op::{Op, OpError, Outcome, Stat},
+    },
     client::{Completion, Error, Session, Written},
-    id::SessionId,
-    op::{Op, OpError, Outcome, Stat},
-    request::Consistency,
+    core::request::Consistency,
     service::{
         inner::Inner,
         name,

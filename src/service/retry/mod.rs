@@ -17,11 +17,13 @@ use parking_lot::Mutex;
 pub(super) use self::waits::{Wait, Waits};
 use super::{Service, failure, inner::Inner, reporter::ClaimRole};
 use crate::{
+    base::{
+        op::{LimitName, OpError},
+        path::Path,
+    },
     client::Error,
-    op::{LimitName, OpError},
-    path::Path,
-    request::SubmitError,
-    task::Until,
+    core::request::SubmitError,
+    sys::task::Until,
 };
 
 /// The handler for the failed requests of one retry loop.
@@ -235,7 +237,7 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{op::Rights, request::RequestError};
+    use crate::{base::op::Rights, core::request::RequestError};
 
     #[test]
     fn only_a_limit_that_others_can_make_room_in_is_a_shortage() {

@@ -14,8 +14,8 @@ use super::{
     warnings::{Warning, Warnings},
 };
 use crate::{
+    base::path::Path,
     client::{Client, Error},
-    path::Path,
     service::{fitness::Monitored, inner::Inner},
 };
 

@@ -11,7 +11,7 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::task::Guarded;
+use crate::sys::task::Guarded;
 
 /// A waker that records each wakeup, and passes it on to the task of the call.
 #[derive(Default)]

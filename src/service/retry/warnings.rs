@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use super::{Cause, Job};
-use crate::path::Path;
+use crate::base::path::Path;
 
 /// The warnings of the last [`INTERVAL`], by their cause and by whether they were about a lock.
 /// Each kind has its own limit, so that a flood of one does not hide another.

@@ -12,11 +12,10 @@ use slog::{info, warn};
 
 use super::Ttl;
 use crate::{
+    base::{id::SessionId, op::Txn},
     client::{Client, Error},
-    id::SessionId,
-    op::Txn,
     service::{Service, inner::Inner, writes::WriteOrigin},
-    task::Task,
+    sys::task::Task,
 };
 
 /// The state of the fallback, which lasts across sessions.

@@ -9,10 +9,12 @@ use std::{
 
 use super::{SessionSlot, SlotState, Ttl};
 use crate::{
+    base::{
+        id::SessionId,
+        op::{Op, Txn},
+    },
     client::{Client, Error},
-    id::SessionId,
-    op::{Op, Txn},
-    request::Consistency,
+    core::request::Consistency,
     service::{inner::Inner, operating::SessionRecord, writes::WriteOrigin},
 };
 

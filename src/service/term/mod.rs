@@ -27,8 +27,7 @@ use std::{
 };
 
 use futures_lite::future::or;
-use futures_util::FutureExt;
-use futures_util::task::AtomicWaker;
+use futures_util::{FutureExt, task::AtomicWaker};
 use parking_lot::Mutex;
 
 pub(super) use self::{inner_lock::InnerLock, observed::Loss};
@@ -39,17 +38,18 @@ use super::{
     writer::Writer,
 };
 use crate::{
+    base::{
+        id::Zxid,
+        mutant::Mutant,
+        op::{Guard, OpError},
+        path::Path,
+    },
     client::{
         Client, Error, LeaseState, States, ownership::Ownership, state::session::SessionCell,
         states::Observable,
     },
-    id::Zxid,
-    mutant::Mutant,
-    op::{Guard, OpError},
-    path::Path,
-    recipes::Layout,
-    request::RequestError,
-    task::{Guarded, Subscription},
+    core::{recipes::Layout, request::RequestError},
+    sys::task::{Guarded, Subscription},
 };
 
 /// One period of holding a lock, leadership, semaphore permit or partition, or one scheduled run.

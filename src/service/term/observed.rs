@@ -12,7 +12,7 @@ use std::{
 use slog::Logger;
 
 use super::{Term, TermState};
-use crate::{client::LeaseState, request::Detach};
+use crate::{client::LeaseState, core::request::Detach};
 
 /// The reason why a claim has ended before its job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,7 +117,7 @@ impl Term {
     /// Asks the executor of an async job to poll it.
     pub(in crate::service) fn wake_job(&self) {
         if let Some(waker) = self.0.job_waker.take() {
-            crate::task::wake(waker);
+            crate::sys::task::wake(waker);
         }
     }
 

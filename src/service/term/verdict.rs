@@ -13,7 +13,7 @@ use std::{
 use super::Term;
 use crate::{
     service::{FailureCause, failure::TermFailure},
-    task::Guarded,
+    sys::task::Guarded,
 };
 
 /// Whether the job has failed.

@@ -7,13 +7,15 @@ use std::{sync::Arc, time::Duration};
 
 use super::{id, path, remote::RemoteClient};
 use crate::{
-    config::Config,
+    base::{
+        config::Config,
+        id::ClusterId,
+        op::{CreateMode, Op},
+    },
     driver::{Host, MemoryNetwork, tests::Testbed},
-    id::ClusterId,
-    op::{CreateMode, Op},
     service::Service,
-    store::MemoryStore,
-    task::Clock,
+    storage::store::MemoryStore,
+    sys::task::Clock,
 };
 
 /// Returns a sole founder, with a remote client. The founder listens for an existing

@@ -2,7 +2,7 @@
 //! sessions").
 
 use super::*;
-use crate::op::{Acl, Grant, Principal, Rights};
+use crate::base::op::{Acl, Grant, Principal, Rights};
 
 /// Longer than two checks, of which the first may still find that the session was used.
 const UNUSED: Duration = Duration::from_secs(33);

@@ -17,10 +17,10 @@ use testkit::length;
 
 use super::{WakeCounter, path, remote::RemoteClient};
 use crate::{
+    base::op::{Filter, Op},
     client::Client,
-    op::{Filter, Op},
     service::{Schedule, Service, Term, inner::Latch},
-    task::Until,
+    sys::task::Until,
 };
 
 /// Everything that a call could leave behind on its host or in the cluster.

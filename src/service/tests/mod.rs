@@ -47,22 +47,24 @@ use std::{
 
 use super::*;
 use crate::{
-    client::state::snapshot::Snapshot,
+    base::{
+        config::{AnchoredStart, Config},
+        id::{ClusterId, NodeId},
+        op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
+        time::Now,
+    },
     client::{
         LeaseState, Position,
         state::{
             feed::Feed,
             followed::{FollowedCell, Freshness, Scope},
+            snapshot::Snapshot,
         },
     },
-    config::{AnchoredStart, Config},
+    core::request::Consistency,
     driver::{Host, MemoryNetwork, tests::Testbed},
-    id::{ClusterId, NodeId},
-    op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
-    request::Consistency,
-    store::MemoryStore,
-    task::Clock,
-    time::Now,
+    storage::store::MemoryStore,
+    sys::task::Clock,
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -265,9 +267,9 @@ fn a_paused_machine_suspends_its_leases() {
     let session = testbed.session(1);
     let mut lock = session.lock(&"/lock".parse().expect("valid"));
     let lock: Position = testbed.until("its turn", |_| lock.try_take()).expect("it is free");
-    assert!(matches!(lock.state(), crate::recipes::State::Held { .. }));
+    assert!(matches!(lock.state(), crate::core::recipes::State::Held { .. }));
     *paused.lock().expect("nobody panics") = LONG;
-    assert!(matches!(lock.state(), crate::recipes::State::Suspended { .. }));
+    assert!(matches!(lock.state(), crate::core::recipes::State::Suspended { .. }));
     assert_eq!(session.state(), LeaseState::Suspended);
 }
 
@@ -559,7 +561,7 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     testbed.wait(client.set(&path, "new", None)).expect("set");
     let view = testbed.wait(client.view()).expect("there");
     let feed = Arc::new(Feed::after(view.zxid()));
-    let (snapshot, _) = Snapshot::of(crate::namespace::Contents::new(view, &cell.filter()));
+    let (snapshot, _) = Snapshot::of(crate::core::namespace::Contents::new(view, &cell.filter()));
     cell.join(&feed, Some(snapshot));
     while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
         cell.record(&feed, changes.expect("it goes on"), &mut Vec::new());
@@ -622,10 +624,10 @@ fn values_are_written_read_and_removed_by_text() {
 fn a_permanent_failure_is_an_error() {
     let mut testbed = Testbed::new();
     let (service, client) = (service(&testbed, 1), testbed.client(1));
-    let (path, read) = (Path::new("/mine").expect("valid"), crate::op::Rights::READ);
+    let (path, read) = (Path::new("/mine").expect("valid"), crate::base::op::Rights::READ);
     testbed.wait(client.create(&path, "", CreateMode::Persistent)).expect("made");
-    let acl = crate::op::Acl::new([crate::op::Grant {
-        principal: crate::op::Principal::World,
+    let acl = crate::base::op::Acl::new([crate::base::op::Grant {
+        principal: crate::base::op::Principal::World,
         rights: read,
     }]);
     testbed.wait(client.set_acl(&path, acl.expect("valid"), None)).expect("set");

@@ -6,6 +6,7 @@
 
 use super::*;
 use crate::{
+    base::id::{SessionId, Zxid},
     client::{
         Completion, Written,
         state::{
@@ -13,8 +14,7 @@ use crate::{
             writes::{Outlet, QueuedWrite, WriteQueue},
         },
     },
-    id::{SessionId, Zxid},
-    request::{RequestError, SubmitError},
+    core::request::{RequestError, SubmitError},
     service::writes::{WriteOrigin, WritePlan},
 };
 

@@ -12,10 +12,12 @@ use std::{
 
 use super::{path, remote::RemoteClient};
 use crate::{
+    base::{
+        op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
+        path::Path,
+    },
     client::{Acquire, Error, Session},
-    op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
-    path::Path,
-    remote::ServerPayload,
+    core::remote::ServerPayload,
     service::Service,
 };
 
@@ -106,10 +108,10 @@ fn a_burst_of_readers_and_writers_lists_the_queue_only_a_few_times() {
 fn listings(world: &RemoteClient) -> usize {
     let is_listing = |telling: &ServerPayload| match telling {
         ServerPayload::Reply { result, .. } => {
-            matches!(result, Ok(Some(crate::op::Outcome::Listed(_))))
+            matches!(result, Ok(Some(crate::base::op::Outcome::Listed(_))))
         }
         ServerPayload::Found { outcome, .. } => {
-            matches!(outcome, crate::node::ReadOutcome::Listed(_))
+            matches!(outcome, crate::core::node::ReadOutcome::Listed(_))
         }
         _ => false,
     };
@@ -159,7 +161,7 @@ fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
     world.wait(session.set_acl(&path("/lock"), acl, None)).unwrap();
     let mut refused = session.lock(&path("/lock"));
     let error = world.until("a refusal", |_| refused.try_take()).unwrap_err();
-    assert!(matches!(error.op(), Some(crate::op::OpError::NoAuth { .. })), "{error}");
+    assert!(matches!(error.op(), Some(crate::base::op::OpError::NoAuth { .. })), "{error}");
     // The refused contender has left. The holder and the three waiters remain.
     assert_eq!(world.wait(session.client().status()).unwrap().ephemerals, 4);
 }

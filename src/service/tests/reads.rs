@@ -3,7 +3,7 @@
 use super::{pipeline::Queue, *};
 use crate::{
     client::{call::Call, mailbox::Calls},
-    request::{ReadOp, RequestError},
+    core::request::{ReadOp, RequestError},
 };
 
 /// Takes the reads that have reached the mailbox. Returns each path, and when its wait began.

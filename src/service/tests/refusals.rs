@@ -7,14 +7,18 @@ use std::{collections::HashSet, future::ready, mem::discriminant, pin::pin, time
 
 use super::{id, path, poll, remote::RemoteClient};
 use crate::{
+    base::{
+        config::Config,
+        id::{ClusterId, LeaseId, SessionId, Zxid},
+        op::{Identities, LimitName, List},
+        path::Path,
+        release::Release,
+    },
     client::{Client, Error},
-    config::Config,
-    id::{ClusterId, LeaseId, SessionId, Zxid},
-    op::{Identities, LimitName, List},
-    path::Path,
-    recipes::State,
-    release::Release,
-    request::{Consistency, MembershipError, Misuse, SubmitError},
+    core::{
+        recipes::State,
+        request::{Consistency, MembershipError, Misuse, SubmitError},
+    },
     service::Service,
 };
 

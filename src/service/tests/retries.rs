@@ -9,10 +9,10 @@ use std::time::Duration;
 use super::{path, remote::RemoteClient, service, sole_member};
 use crate::{
     Consistency,
+    base::op::{CreateMode, LimitName, List, Op, Txn},
     client::{Completion, Error, Session, Written},
+    core::request::SubmitError,
     driver::tests::Testbed,
-    op::{CreateMode, LimitName, List, Op, Txn},
-    request::SubmitError,
     service::Service,
 };
 

@@ -7,7 +7,7 @@ use testkit::wait::until_some;
 use crate::{
     ClusterId, Config, Host, NodeId, Service,
     driver::{Driver, Inbox, MemoryNetwork, SystemClock},
-    store::MemoryStore,
+    storage::store::MemoryStore,
 };
 
 /// `Driver::stop` normally closes the open services, and blocks until that is done. The handles of

@@ -5,8 +5,8 @@
 
 use super::*;
 use crate::{
+    core::request::{RequestError, SubmitError},
     driver::{HostContext, Inbox, PlaceholderEndpoint, tests::failures::on_disks},
-    request::{RequestError, SubmitError},
 };
 
 /// Returns a service on the leader, whose session is open, and the leader's index in `hosts`.

@@ -15,11 +15,13 @@ use super::{
     writer::Writer,
 };
 use crate::{
+    base::{
+        op::{LimitName, Op, OpError, Txn},
+        path::Path,
+    },
     client::{Client, Error},
-    op::{LimitName, Op, OpError, Txn},
-    path::Path,
-    request::RequestError,
-    task::guarded_bytes,
+    core::request::RequestError,
+    sys::task::guarded_bytes,
 };
 
 /// The handle through which the closure of [`Service::transact`] reads and writes.

@@ -9,12 +9,14 @@ use bytes::Bytes;
 
 use super::Transaction;
 use crate::{
+    base::{
+        id::{Lineage, Zxid},
+        mutant::Mutant,
+        op::{Check, Child, Field, Guard, List, OpError, Relation, Rights, Stat},
+        path::Path,
+    },
     client::{Completion, Error, Scan, call::Call},
-    id::{Lineage, Zxid},
-    mutant::Mutant,
-    op::{Check, Child, Field, Guard, List, OpError, Relation, Rights, Stat},
-    path::Path,
-    request::{Consistency, RequestError, SubmitError},
+    core::request::{Consistency, RequestError, SubmitError},
     service::writes::unchanged,
 };
 

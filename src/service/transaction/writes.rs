@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, iter::successors};
 
 use bytes::Bytes;
 
-use crate::{op::Op, path::Path};
+use crate::base::{op::Op, path::Path};
 
 #[derive(Default)]
 pub(super) struct Writes {

@@ -8,9 +8,11 @@
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{CreateMode, Op, OpError},
+        path::Path,
+    },
     client::{Error, Written},
-    op::{CreateMode, Op, OpError},
-    path::Path,
 };
 
 /// The progress of creating a znode and its parents.

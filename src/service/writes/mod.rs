@@ -31,14 +31,13 @@ use self::{
 };
 use super::inner::Inner;
 use crate::{
+    base::{mutant::Mutant, op::Txn},
     client::{
         Completion, Error, NodeGone, Written,
         state::writes::{Outlet, WriteQueue},
     },
-    mutant::Mutant,
-    op::Txn,
-    session::write_order::QUEUED_MAX,
-    task::WakeOnDrop,
+    core::session::write_order::QUEUED_MAX,
+    sys::task::WakeOnDrop,
 };
 
 /// The two sides of a service's write queue. They have separate locks, so that a caller never waits

@@ -18,10 +18,12 @@ use crate::{
         },
         states::Observable,
     },
-    request::SubmitError,
+    core::{
+        request::SubmitError,
+        session::write_order::{Resolved, WriteOrder},
+    },
     service::inner::Inner,
-    session::write_order::{Resolved, WriteOrder},
-    task::{Subscription, Timer, wake},
+    sys::task::{Subscription, Timer, wake},
 };
 
 /// The writes and callbacks that the host has accepted. Each has a position, which is its number in

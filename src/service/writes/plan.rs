@@ -4,11 +4,13 @@ use bytes::Bytes;
 
 use super::Creation;
 use crate::{
+    base::{
+        id::Zxid,
+        mutant::Mutant,
+        op::{Check, CreateMode, Field, Guard, Relation, Txn},
+        path::Path,
+    },
     client::{Error, Written},
-    id::Zxid,
-    mutant::Mutant,
-    op::{Check, CreateMode, Field, Guard, Relation, Txn},
-    path::Path,
 };
 
 /// The next step of a write.
@@ -63,7 +65,7 @@ pub(in crate::service) fn unchanged(path: &Path, mzxid: Option<Zxid>) -> Guard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{op::OpError, request::RequestError};
+    use crate::{base::op::OpError, core::request::RequestError};
 
     #[test]
     fn the_creation_of_an_ephemeral_znode_does_not_overwrite_an_existing_one() {

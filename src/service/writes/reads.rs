@@ -7,7 +7,7 @@ use std::{collections::VecDeque, task::Waker, time::Duration};
 use super::{Arrival, QUEUED_MAX};
 use crate::{
     client::{Client, Completion, Error, answer::Reply, call::Call, completion::Decode},
-    request::{Output, Read, RequestError},
+    core::request::{Output, Read, RequestError},
     service::inner::Inner,
 };
 

@@ -4,10 +4,10 @@ use std::{sync::Arc, task::Waker};
 
 use super::{WritePlan, WritePosition};
 use crate::{
+    base::op::{FencePosition, Txn},
     client::{Error, Written, completion::Promise, state::session::SessionCell},
-    op::{FencePosition, Txn},
+    core::session::{write_order::OrderedWrite, written::without_fence},
     service::Term,
-    session::{write_order::OrderedWrite, written::without_fence},
 };
 
 /// A write in the queue, until its caller has a result.

@@ -17,8 +17,8 @@ pub(super) use self::worker::worker_address;
 pub(super) use self::zookeeper::{Port, Socket, Sockets, Streams};
 use self::{remote::RemoteClient, worker::Worker};
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
     sim::{
         Cluster, Rng, Violation,
         machine::{Machine, Setup},

@@ -10,21 +10,19 @@ use parking_lot::Mutex;
 
 use super::pipe::{Pipe, Read};
 use crate::{
+    base::{cost::Spent, id::NodeId, op::Identities},
     client::Client,
-    cost::Spent,
-    driver::{HostContext, LinkLoop},
-    id::NodeId,
-    op::Identities,
-    remote::{
+    core::remote::{
         ClientMessage, ConnectionBacklog, ConnectionEvent, DialAction, Dialer, HANDSHAKE_TIMEOUT,
         LinkOptions, RemoteQueue, SocketId,
     },
+    driver::{HostContext, LinkLoop},
     sim::{
         Cluster, Rng,
         machine::{Machine, State},
         process::Process,
     },
-    task::Clock,
+    sys::task::Clock,
 };
 
 /// The loop of a client of `Client::connect`, with both ends of its sockets.
@@ -193,7 +191,7 @@ impl RemoteClient {
     }
 
     /// Returns the time of the client's next action.
-    pub(super) fn link(&self) -> &crate::remote::Link {
+    pub(super) fn link(&self) -> &crate::core::remote::Link {
         &self.host.link
     }
 

@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    base::id::NodeId,
     client::Client,
+    core::remote::Link,
     driver::ClientHost,
-    id::NodeId,
-    remote::Link,
     sim::{
         Cluster, Rng,
         machine::Machine,

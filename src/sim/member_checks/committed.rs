@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    id::NodeId,
-    node::{BasicStatus, Node},
+    base::id::NodeId,
+    core::node::{BasicStatus, Node},
 };
 
 /// The term of each entry that any member has committed. [`Matching`](super::matching::Matching)

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{id::NodeId, node::BasicStatus};
+use crate::{base::id::NodeId, core::node::BasicStatus};
 
 use super::committed::Committed;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{id::NodeId, node::BasicStatus};
+use crate::{base::id::NodeId, core::node::BasicStatus};
 
 /// The leader of each term.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::Agreement;
 use crate::{
-    id::{Lineage, NodeId},
-    node::{BasicStatus, Node},
+    base::id::{Lineage, NodeId},
+    core::node::{BasicStatus, Node},
 };
 
 /// The agreement of each history.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    id::NodeId,
-    node::{BasicStatus, Node},
+    base::id::NodeId,
+    core::node::{BasicStatus, Node},
 };
 
 /// The contents and the preceding term of each entry that any member has had. If both agree for

@@ -18,9 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    id::NodeId,
-    node::{BasicStatus, Node},
-    wire::{Body, FRAME_BYTES_MAX, Fragment, Frame},
+    base::id::NodeId,
+    core::{
+        node::{BasicStatus, Node},
+        wire::{Body, FRAME_BYTES_MAX, Fragment, Frame},
+    },
 };
 
 pub(super) use histories::Histories;

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    id::NodeId,
-    node::BasicStatus,
-    wire::{Body, FRAME_BYTES_MAX, Frame},
+    base::id::NodeId,
+    core::{
+        node::BasicStatus,
+        wire::{Body, FRAME_BYTES_MAX, Frame},
+    },
 };
 
 /// The last observed status of each member.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::id::{Incarnation, NodeId};
+use crate::base::id::{Incarnation, NodeId};
 
 /// The boots of its peers that each member has recorded on its disk.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl Pins {
 #[cfg(test)]
 mod tests {
     use super::{super::id, *};
-    use crate::id::{Boot, StoreId};
+    use crate::base::id::{Boot, StoreId};
 
     #[test]
     fn a_rolled_back_disk_is_detected() {

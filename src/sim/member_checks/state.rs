@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// The digest after each entry, and the member that reported it first.
 #[derive(Debug, Default)]

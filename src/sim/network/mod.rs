@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{
         Distribution, FaultKind, Rng,
         connections::Connections,

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::*;
-use crate::node::Message;
+use crate::core::node::Message;
 
 /// A time by which every packet of these tests has arrived.
 const LONG: Duration = Duration::from_secs(60);

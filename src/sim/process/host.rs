@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 
 use super::{HOP, Line};
 use crate::{
+    base::time::Now,
     client::Client,
     driver::{BackgroundTask, Host, Transport as _, Turn, Woken, Writer},
     sim::{Rng, disk::Disk},
-    time::Now,
 };
 
 /// A host, with the work that its disk thread and its background thread have begun.

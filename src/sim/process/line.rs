@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
-    cost::Spent,
+    base::{cost::Spent, id::NodeId},
+    core::node::{Message, Peer},
     driver::Transport,
-    id::NodeId,
-    node::{Message, Peer},
     sim::disk::Disk,
 };
 
@@ -38,7 +37,7 @@ struct State {
 pub(super) struct Sent {
     /// The time that the turn had waited for the disk.
     pub(super) waited: Duration,
-    /// The reading of the thread's counter of work (`crate::cost`) at the time of sending.
+    /// The reading of the thread's counter of work (`crate::base::cost`) at the time of sending.
     pub(super) spent: Spent,
     pub(super) message: Message,
 }

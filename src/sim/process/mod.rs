@@ -28,13 +28,13 @@ pub(super) use self::{
     start::Failure,
 };
 use crate::{
+    base::{cost::Spent, id::NodeId, op::Identities},
     client::{Client, call::Call},
-    cost::Spent,
+    core::{
+        node::{Ended, Message, Node},
+        remote::{ConnectionEvent, RemoteQueue},
+    },
     driver::{Host, Inbox, Transport},
-    id::NodeId,
-    node::{Ended, Message, Node},
-    op::Identities,
-    remote::{ConnectionEvent, RemoteQueue},
     sim::{
         Application, Instance, Rng,
         clients::Outside,
@@ -319,7 +319,7 @@ impl Process {
     /// Serves the handles of an instance that has no node. Returns the reading of the clock at
     /// which that is due again.
     #[cfg_attr(not(quorate_dev), expect(unused_variables, reason = "there is no instance"))]
-    fn turn_without_host(&self, shown: crate::time::Now) -> Option<Duration> {
+    fn turn_without_host(&self, shown: crate::base::time::Now) -> Option<Duration> {
         #[cfg(quorate_dev)]
         if let Some(instance) = &self.instance {
             return Some(instance.turn_placeholder(shown));

@@ -7,15 +7,17 @@ use std::{mem, path::Path, sync::Arc, time::Duration};
 
 use super::{HostLoop, Line, Process, host::Jobs};
 use crate::{
-    config::Config,
+    base::config::Config,
+    core::node::Restored,
     driver::{Host, HostContext, HostError, Inbox, Storage},
-    node::Restored,
     sim::{
         Application, Rng,
         machine::{DIR, Machine, Setup},
     },
-    store::StoreError,
-    wal::{Wal, WalError, WalOptions},
+    storage::{
+        store::StoreError,
+        wal::{Wal, WalError, WalOptions},
+    },
 };
 
 /// The reason why a process does not start, or why its instance or server has stopped by itself.

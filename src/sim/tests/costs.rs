@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{Filter, Op, Txn},
+        path::Path,
+    },
     client::Completion,
-    op::{Filter, Op, Txn},
-    path::Path,
     sim::Cluster,
 };
 

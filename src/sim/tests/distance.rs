@@ -11,13 +11,15 @@ use testkit::length;
 use super::manual_faults::path;
 use crate::{
     Consistency,
+    base::{
+        config::Limits,
+        id::NodeId,
+        op::{CreateMode, Op, Txn},
+    },
     client::{Completion, LeaseState},
-    config::Limits,
-    id::NodeId,
-    node::NotReady,
-    op::{CreateMode, Op, Txn},
+    core::node::NotReady,
     sim::{Builder, Cluster, FaultKind, Faults},
-    wal::{Keep, WalOptions},
+    storage::wal::{Keep, WalOptions},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

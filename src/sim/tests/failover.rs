@@ -9,11 +9,10 @@ use testkit::length;
 
 use super::manual_faults::path;
 use crate::{
+    base::{id::NodeId, op::CreateMode},
     client::{Completion, LeaseState},
-    id::NodeId,
-    op::CreateMode,
     sim::{Builder, Cluster, Program},
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -13,13 +13,13 @@ use super::{
     *,
 };
 use crate::{
+    base::{
+        id::NodeId,
+        op::{CreateMode, Stat},
+    },
     client::Completion,
-    id::NodeId,
-    node::Divergence,
-    op::{CreateMode, Stat},
-    recipes::State,
-    request::Consistency,
-    wal::{Fs as _, Keep},
+    core::{node::Divergence, recipes::State, request::Consistency},
+    storage::wal::{Fs as _, Keep},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -373,7 +373,7 @@ fn to_wait_for_a_while_in_a_simulation_panics() {
 fn to_wait_for_news_in_a_simulation_panics() {
     let mut cluster = cluster(1, Vec::new());
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");
-    let mut watching = client.watch(crate::op::Filter::Node(path("/nobody")), None);
+    let mut watching = client.watch(crate::base::op::Filter::Node(path("/nobody")), None);
     let mut watcher = cluster.run_until(LONG, |_| watching.try_take()).unwrap().unwrap();
     let _ = watcher.blocking().next();
 }

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use super::manual_faults::path;
 use crate::{
-    config::{Limits, Retention},
-    id::NodeId,
-    op::CreateMode,
+    base::{
+        config::{Limits, Retention},
+        id::NodeId,
+        op::CreateMode,
+    },
     sim::Cluster,
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::manual_faults::path;
 use crate::{
     client::Client,
-    node::Waiting,
+    core::node::Waiting,
     service::Service,
     sim::{Cluster, DeedKind, FaultKind, Faults, Program},
 };

@@ -13,11 +13,10 @@ use testkit::length;
 
 use super::*;
 use crate::{
+    base::{op::CreateMode, path::Path},
     client::{Completion, Error},
-    op::CreateMode,
-    path::Path,
-    request::Consistency,
-    wal::Keep,
+    core::request::Consistency,
+    storage::wal::Keep,
 };
 
 /// The limit of a wait that should end much earlier.

@@ -6,8 +6,10 @@ use std::time::Duration;
 use testkit::length;
 
 use crate::{
-    config::{ConfigBuilder, Limits},
-    id::NodeId,
+    base::{
+        config::{ConfigBuilder, Limits},
+        id::NodeId,
+    },
     sim::{
         Cluster, Plan, Rng, Violation, search,
         swarm::services::{Options, Recipes, Workload},

@@ -12,10 +12,9 @@ use std::{
 
 use super::manual_faults::path;
 use crate::{
+    base::{op::CreateMode, path::Path},
     client::{Error, LeaseState},
-    op::CreateMode,
-    path::Path,
-    request::{Consistency, SubmitError},
+    core::request::{Consistency, SubmitError},
     sim::{Builder, Cluster, FaultKind, Faults, Program, sleep},
 };
 

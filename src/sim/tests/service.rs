@@ -19,10 +19,12 @@ use testkit::length;
 
 use super::{manual_faults::path, *};
 use crate::{
+    base::{
+        config::Limits,
+        id::{NodeId, Zxid},
+        op::{CreateMode, Op},
+    },
     client::Client,
-    config::Limits,
-    id::{NodeId, Zxid},
-    op::{CreateMode, Op},
     service::{Followed, Service, Term},
 };
 

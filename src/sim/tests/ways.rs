@@ -66,10 +66,11 @@ fn the_calls_of_nodes_outlast_full_disks() {
 #[ignore = "slow"]
 fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     use crate::{
-        node::{Node, ReadOp},
-        op::Filter,
-        path::Path,
-        request::Consistency,
+        base::{op::Filter, path::Path},
+        core::{
+            node::{Node, ReadOp},
+            request::Consistency,
+        },
         sim::Cluster,
     };
 

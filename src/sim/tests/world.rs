@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::manual_faults::path;
 use crate::{
-    id::NodeId,
-    op::CreateMode,
+    base::{id::NodeId, op::CreateMode},
     sim::{Builder, Cluster, world::World},
 };
 

@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 
 use super::{Connection, OUTPUT_ABORT_BYTES, Phase};
 use crate::{
+    base::{
+        id::Zxid,
+        op::{OpError, Outcome},
+        path::Path,
+    },
     client::{Error, GatewayRequest},
-    id::Zxid,
-    namespace::View,
-    node::ReadOutcome,
-    op::{OpError, Outcome},
-    path::Path,
-    request::RequestError,
+    core::{namespace::View, node::ReadOutcome, request::RequestError},
     zookeeper::{
         acl::{code_of, code_of_op, stat_of, user_of},
         code::{ErrorCode, OpCode, WatcherType},

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use super::{Connection, Phase};
 use crate::{
+    base::{
+        id::{Secret, SessionId, Zxid},
+        op::OpError,
+    },
     client::{Error, GatewayRequest},
-    id::{Secret, SessionId, Zxid},
-    node::Attachment,
-    op::OpError,
-    request::{Detach, RequestError},
+    core::{
+        node::Attachment,
+        request::{Detach, RequestError},
+    },
     zookeeper::{
         code::OpCode,
         jute::Jute,

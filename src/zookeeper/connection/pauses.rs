@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{Connection, Phase};
 use crate::{
+    base::id::Zxid,
     client::GatewayRequest,
-    id::Zxid,
     zookeeper::{
         acl::{stat_of, with_proof},
         code::ErrorCode,

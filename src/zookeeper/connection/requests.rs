@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::Connection;
 use crate::{
     client::GatewayRequest,
-    request::Consistency,
+    core::request::Consistency,
     zookeeper::{
         code::{ErrorCode, OpCode},
         jute::JuteError,

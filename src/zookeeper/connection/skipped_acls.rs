@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use super::Connection;
 use crate::{
-    op::{Identities, Identity, reserved},
+    base::op::{Identities, Identity, reserved},
     zookeeper::{request::Request, system_znodes::CONFIG},
 };
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Connection, Phase};
 use crate::{
-    mutant::Mutant,
+    base::mutant::Mutant,
     zookeeper::{code::OpCode, watches::Watches},
 };
 

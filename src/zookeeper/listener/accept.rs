@@ -8,8 +8,8 @@ use super::{Server, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
 use crate::zookeeper::client_tls::ClientTls;
 use crate::{
-    id::Secret,
-    net::{DescriptorBudget, Stream},
+    base::id::Secret,
+    sys::net::{DescriptorBudget, Stream},
     zookeeper::{client_socket::ClientSocket, connection::Connection, traffic::Traffic},
 };
 
@@ -59,7 +59,7 @@ impl Server {
         }
         // The secret becomes the password of a new session. If the gateway has ended, or there is
         // no randomness, the socket is dropped so that the client tries another server.
-        let secret = if self.is_gateway_gone { None } else { crate::random::bytes().ok() };
+        let secret = if self.is_gateway_gone { None } else { crate::sys::random::bytes().ok() };
         let Some(secret) = secret else {
             self.rejected += 1;
             return;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::Server;
-use crate::net::{DescriptorBudget, Stream, is_kept_for_others};
+use crate::sys::net::{DescriptorBudget, Stream, is_kept_for_others};
 
 /// The limit that keeps a connection from opening a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

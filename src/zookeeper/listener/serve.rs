@@ -115,7 +115,7 @@ impl Server {
                     // The TLS layer reports its failures as invalid data.
                     client_socket.connection.abort();
                     let peer = client_socket.peer;
-                    let why = crate::tls::explain(error);
+                    let why = crate::transport::tls::explain(error);
                     if self.log_limiter.is_due(peer.ip(), why.clone(), now) {
                         if let Some(secure) = &self.options.secure {
                             slog::warn!(secure.logger, "the TLS handshake or connection of a \

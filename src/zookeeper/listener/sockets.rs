@@ -5,7 +5,7 @@ use std::{
     net::{Ipv6Addr, SocketAddr},
 };
 
-use crate::{net::ListeningSocket, platform::net};
+use crate::sys::{net::ListeningSocket, platform::net};
 
 /// A listening socket, for either plaintext or TLS.
 #[derive(Debug)]

@@ -8,8 +8,7 @@ use bytes::Bytes;
 
 use super::{FIRST_CONNECTION, Server};
 use crate::{
-    namespace::View,
-    node::Status,
+    core::{namespace::View, node::Status},
     zookeeper::{
         report::{self, NOT_SERVING, ServerReport},
         status_query::QueryResult,

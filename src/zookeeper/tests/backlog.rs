@@ -8,11 +8,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::world::{World, create, delete, get, set};
-use crate::zookeeper::code::EventType;
 use crate::{
-    op::{Op, Txn},
-    path::Path,
-    zookeeper::{backlog::NotificationBacklog, listings::Listings, record::*, *},
+    base::{
+        op::{Op, Txn},
+        path::Path,
+    },
+    zookeeper::{backlog::NotificationBacklog, code::EventType, listings::Listings, record::*, *},
 };
 
 /// Clients with a recursive watch on many znodes, clients that may write those, and a bystander.
@@ -29,7 +30,7 @@ struct Crowd {
 impl Crowd {
     /// Connects all clients to one of three members, with a backlog of at most `bytes_max`.
     fn new(bytes_max: usize) -> Self {
-        let mut world = World::of(3, crate::config::Limits::default());
+        let mut world = World::of(3, crate::base::config::Limits::default());
         world.backlog = NotificationBacklog::new(bytes_max).busy_at(BUSY);
         world.watches_max = ZNODES;
         let mut crowd = Self {

@@ -7,11 +7,13 @@ use super::{
     world::{World, set},
 };
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Event, EventKind, Outcome, Stat},
+        path::Path,
+    },
     client::{Changes, GatewayAnswer},
-    id::Zxid,
-    node::ReadOutcome,
-    op::{Event, EventKind, Outcome, Stat},
-    path::Path,
+    core::node::ReadOutcome,
     zookeeper::{
         backlog::{Connections, NotificationBacklog},
         *,

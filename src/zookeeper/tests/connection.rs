@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::{World, create, delete, get, set};
 use crate::{
-    config::Limits,
+    base::config::Limits,
     zookeeper::{record::*, *},
 };
 

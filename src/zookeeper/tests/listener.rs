@@ -16,11 +16,12 @@ use testkit::wait::{self, DEADLINE, NEVER};
 
 use crate::{
     ClusterId, Config,
+    base::{
+        id::{Boot, NodeId, StoreId},
+        op::CreateMode,
+    },
+    core::{node::Restored, request::Consistency},
     driver::{Driver, Host, Inbox, Log, MemoryNetwork, Transport},
-    id::{Boot, NodeId, StoreId},
-    node::Restored,
-    op::CreateMode,
-    request::Consistency,
     zookeeper::{record::*, *},
 };
 

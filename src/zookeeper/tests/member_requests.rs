@@ -9,11 +9,15 @@ use super::{
     world::{get, set},
 };
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Identities, Stat},
+    },
     client::{Error, GatewayAnswer, GatewayRequest},
-    id::Zxid,
-    node::ReadOutcome,
-    op::{Identities, Stat},
-    request::{Consistency, Detach, SubmitError},
+    core::{
+        node::ReadOutcome,
+        request::{Consistency, Detach, SubmitError},
+    },
     zookeeper::{reconfig::Reconfigured, *},
 };
 

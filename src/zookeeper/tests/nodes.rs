@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::world::{World, create, delete, get, open, set};
 use crate::{
-    op::{Lifetime, Stat},
+    base::op::{Lifetime, Stat},
     zookeeper::{
         acl::{stat_of, version_of},
         record::*,

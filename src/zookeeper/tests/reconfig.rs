@@ -13,10 +13,12 @@ use super::listener::{
 };
 use crate::{
     ClusterId, Config,
+    base::id::NodeId,
+    core::{
+        node::{MemberEntry, Message},
+        wire::{Body, Frame},
+    },
     driver::{Driver, Inbox, MemoryNetwork, MemoryTransport, Transport},
-    id::NodeId,
-    node::{MemberEntry, Message},
-    wire::{Body, Frame},
     zookeeper::{record::*, *},
 };
 

@@ -2,8 +2,10 @@
 
 use super::world::{World, create};
 use crate::{
-    op::{CreateMode, Op, Txn},
-    path::Path,
+    base::{
+        op::{CreateMode, Op, Txn},
+        path::Path,
+    },
     zookeeper::{code::flag, record::*, *},
 };
 

@@ -6,9 +6,9 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    base::id::{Lineage, Secret, SessionId},
     client::{GatewayAnswer, GatewayRequest},
-    id::{Lineage, Secret, SessionId},
-    node::Attachment,
+    core::node::Attachment,
     zookeeper::*,
 };
 

@@ -17,7 +17,7 @@ use super::listener::{
     ask, connect, dial, driver, ends_in_time, is_closed, listener, receive, resume_and_ping, send,
     settle, stalled,
 };
-use crate::{tls::Certificates, zookeeper::*};
+use crate::{transport::tls::Certificates, zookeeper::*};
 
 fn dial_secure(
     address: SocketAddr,
@@ -138,7 +138,8 @@ fn responses_before_the_close_of_a_session_all_arrive() {
     let listener = listener(&driver, options(certificates.clone()));
     settle(&driver);
     let (path, data) = ("/large".parse().unwrap(), vec![7; 200_000]);
-    let created = driver.client().create(&path, data.clone(), crate::op::CreateMode::Persistent);
+    let created =
+        driver.client().create(&path, data.clone(), crate::base::op::CreateMode::Persistent);
     created.wait().unwrap();
     let get = Request::GetData(WatchedRequest { path: "/large", watch: false });
     let start = |reads| {
@@ -174,7 +175,7 @@ fn each_packet_ends_a_record() {
     let large = "/large".parse().unwrap();
     driver
         .client()
-        .create(&large, vec![7; 40_000], crate::op::CreateMode::Persistent)
+        .create(&large, vec![7; 40_000], crate::base::op::CreateMode::Persistent)
         .wait()
         .unwrap();
     let mut socket = dial_secure(listener.secure_addrs()[0], &certificates);
@@ -249,7 +250,7 @@ fn records_that_the_peer_does_not_read_are_bounded() {
         session.complete_io(&mut socket).unwrap();
     });
     socket.set_nonblocking(true).unwrap();
-    let mut stream = crate::net::Stream::new(mio::net::TcpStream::from_std(socket));
+    let mut stream = crate::sys::net::Stream::new(mio::net::TcpStream::from_std(socket));
     stream.secure(session);
     let part = [7; 16 << 10];
     // This is 64 MiB, far more than the buffers of a socket. Their size is not known, so the bound

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     ClusterId, Config, NodeId,
+    base::op::{Acl, CreateMode, DigestId, Grant, Identities, Op, Principal, Rights, Txn},
     driver::MemoryNetwork,
-    op::{Acl, CreateMode, DigestId, Grant, Identities, Op, Principal, Rights, Txn},
     zookeeper::{record::*, *},
 };
 

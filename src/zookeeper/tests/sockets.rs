@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Path,
-    op::{Op, Txn},
+    base::op::{Op, Txn},
     zookeeper::*,
 };
 

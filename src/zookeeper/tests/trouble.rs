@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::world::{World, create, get, open, set};
 use crate::{
-    config::Limits,
+    base::config::Limits,
     zookeeper::{record::*, *},
 };
 

@@ -17,9 +17,9 @@ use super::listener::{
 };
 use crate::{
     ClusterId, Config,
+    base::id::{NodeId, Secret},
     driver::{Driver, Host, Inbox, Log, MemoryNetwork},
-    id::{NodeId, Secret},
-    wal::{MemoryFs, Wal, WalOptions},
+    storage::wal::{MemoryFs, Wal, WalOptions},
     zookeeper::{record::*, *},
 };
 

@@ -9,11 +9,13 @@ use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
 use crate::{
     ClusterId, Config, Now,
+    base::{
+        config::Limits,
+        id::{Boot, NodeId, Secret, StoreId},
+    },
     client::{Gateway, GatewayEvent},
-    config::Limits,
+    core::node::Restored,
     driver::{Host, Inbox, Log, MemoryNetwork},
-    id::{Boot, NodeId, Secret, StoreId},
-    node::Restored,
     zookeeper::{
         backlog::{Connections, NotificationBacklog},
         record::*,
@@ -81,7 +83,7 @@ impl World {
             // between members.
             let mut draws = u128::from(id.as_u64()) << 64;
             builder
-                .simulated(crate::task::Clock::new(|| Duration::ZERO), move || {
+                .simulated(crate::sys::task::Clock::new(|| Duration::ZERO), move || {
                     draws += 1;
                     draws.to_le_bytes()
                 })

@@ -15,11 +15,13 @@ use futures_util::future::LocalBoxFuture;
 
 use super::stops::ledger::{self, Ledger};
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Op, reserved},
+        path::Path,
+    },
     client::{Client, Error},
-    id::Zxid,
-    op::{Op, reserved},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{Service, Term},
     sim::{
         check::{Claim, Holders},

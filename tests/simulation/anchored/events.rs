@@ -5,10 +5,8 @@ use std::{collections::BTreeSet, mem, time::Duration};
 
 use super::{Deployment, PRODUCTION, STAGING, ensure};
 use crate::{
-    id::Lineage,
+    base::{id::Lineage, op::reserved, path::Path},
     member::{ALLOW_EMPTY, RescueError, anchor::VOTERS},
-    op::reserved,
-    path::Path,
     sim::runner::Runner as _,
 };
 

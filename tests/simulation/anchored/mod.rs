@@ -52,10 +52,12 @@ pub use self::{
     swarm::run_anchor_swarm, ties::run_tie_breaks,
 };
 use crate::{
-    config::RecoveryWait,
-    id::{Lineage, NodeId, Zxid},
+    base::{
+        config::RecoveryWait,
+        id::{Lineage, NodeId, Zxid},
+        release::Release,
+    },
     member::anchor::{self, Patience, VOTERS},
-    release::Release,
     sim::{
         Cluster, Faults, Program, Rng, builder::MachineKind, check::Claim, clients::ClientKind,
         machine::State, runner::Runner, world::World as Conditions,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    id::Lineage,
+    base::id::Lineage,
     member::anchor::{AnchorCall, AnchorReply, AnchorRequest, Record, State},
     sim::{Rng, builder::CLUSTER},
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Deployment, PRODUCTION, ensure, recovery::seconds};
 use crate::{
-    id::Lineage,
+    base::id::Lineage,
     member::anchor::State,
     sim::{builder::CLUSTER, runner::Runner as _},
 };

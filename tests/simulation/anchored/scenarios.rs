@@ -7,13 +7,11 @@ use std::{path::Path as FilePath, time::Duration};
 
 use super::{Conditions, Deployment, PRODUCTION, ensure};
 use crate::{
-    config::Limits,
-    id::Lineage,
+    base::{config::Limits, id::Lineage, op::Identities},
     member::{
         RescueError,
         anchor::{Record, State},
     },
-    op::Identities,
     sim::{FaultKind, Faults, builder::CLUSTER, machine::DIR, runner::Runner as _},
 };
 

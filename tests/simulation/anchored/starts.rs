@@ -146,7 +146,7 @@ fn a_first_renewal_that_is_slow_but_succeeds_causes_no_warning() {
     for _ in 0..2_000 {
         world.run_for(Duration::from_millis(50)).unwrap();
         let Some(status) = world.status(pod) else { continue };
-        has_paused |= status.waiting == Some(crate::node::Waiting::Anchor);
+        has_paused |= status.waiting == Some(crate::core::node::Waiting::Anchor);
         assert!(!status.warnings.concat().contains("has paused"), "{:?}", status.warnings);
     }
     assert!(has_paused && world.is_ready(pod));

@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use crate::id::Zxid;
+use crate::base::id::Zxid;
 
 /// A checker for one resource. By default, that has room for one holder.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::id::{LeaseId, NodeId};
+use crate::base::id::{LeaseId, NodeId};
 
 /// A checker for the deadlines promised to the owners of leases.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Claim, Holders};
-use crate::id::Zxid;
+use crate::base::id::Zxid;
 
 /// A checker for one lock or election.
 #[derive(Debug, Default)]

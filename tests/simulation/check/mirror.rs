@@ -6,11 +6,13 @@ use std::{
 };
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Filter, Identities, OpError},
+        path::Path,
+    },
     client::Error,
-    id::Zxid,
-    namespace::{Contents, DifferenceKind, Past},
-    op::{Filter, Identities, OpError},
-    path::Path,
+    core::namespace::{Contents, DifferenceKind, Past},
     service::{Mirror, MirroredZnode},
 };
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::id::{SessionId, Zxid};
+use crate::base::id::{SessionId, Zxid};
 
 /// A checker for the writes and watch events of each attachment of a session.
 ///

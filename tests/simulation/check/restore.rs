@@ -9,10 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    config::{Config, ConfigBuilder},
-    id::{Boot, ClusterId, Lineage, StoreId, Zxid},
-    node::{Image, Node, Restored},
-    time::Now,
+    base::{
+        config::{Config, ConfigBuilder},
+        id::{Boot, ClusterId, Lineage, StoreId, Zxid},
+        time::Now,
+    },
+    core::node::{Image, Node, Restored},
 };
 
 /// Restores a backup of `source` twice, and then a backup of the result twice, a minute apart.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{id::NodeId, sim::Cluster};
+use crate::{base::id::NodeId, sim::Cluster};
 
 /// Checks the membership of every running member. `is_checked` selects the voters that count. A
 /// scenario exempts those that may share a machine, such as the members of deleted pods, whose

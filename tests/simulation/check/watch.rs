@@ -9,7 +9,10 @@ use std::{
     ops::Bound,
 };
 
-use crate::{client::Changes, id::Zxid, op::Event};
+use crate::{
+    base::{id::Zxid, op::Event},
+    client::Changes,
+};
 
 /// A checker for the events of watches that have the same filter.
 #[derive(Debug, Default)]
@@ -165,7 +168,7 @@ impl Watches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::EventKind;
+    use crate::base::op::EventKind;
 
     /// Returns the delivery of a transaction with one event.
     fn changes(zxid: u64) -> Changes {

@@ -8,10 +8,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::World;
 use crate::{
+    base::{
+        id::{Lineage, Zxid},
+        op::CreateMode,
+        path::Path,
+    },
     client::{Completion, Written},
-    id::{Lineage, Zxid},
-    op::CreateMode,
-    path::Path,
 };
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use super::{Conditions, World, run::Run};
 use crate::{
-    id::Lineage,
+    base::id::Lineage,
     sim::{
         deployments::{Family, Fate, Listed, Order, Outcome},
         names::DnsRecord,

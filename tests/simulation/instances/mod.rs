@@ -32,9 +32,9 @@ use self::{
     recipes::{Applications, Recipes},
 };
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
-    node::Status,
+    core::node::Status,
     sim::{
         Cluster, builder::MachineKind, machine::Machine, runner::Runner, world::World as Conditions,
     },

@@ -11,12 +11,12 @@ use crossbeam_channel::Receiver;
 
 use super::run::Run;
 use crate::{
+    base::path::Path,
     client::Position,
+    core::recipes::State,
     member::RescueError,
-    path::Path,
-    recipes::State,
     sim::{machine::DIR, runner::Runner as _},
-    wal::Fs as _,
+    storage::wal::Fs as _,
 };
 
 pub(super) type RescueOutcome = Receiver<Result<(), RescueError>>;

@@ -12,11 +12,9 @@ use std::{
 
 use super::World;
 use crate::{
+    base::{id::NodeId, op::Stat, path::Path},
     client::{Completion, Error, Written},
-    id::NodeId,
-    op::Stat,
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     sim::{Cluster, runner::Runner as _},
 };
 

@@ -5,8 +5,10 @@ use std::{path::Path as FilePath, time::Duration};
 
 use super::{Conditions, SMALL_FRAME_BYTES, World};
 use crate::{
-    op::{CreateMode, OpError},
-    path::Path,
+    base::{
+        op::{CreateMode, OpError},
+        path::Path,
+    },
     sim::{
         Rng,
         machine::{DIR, State},
@@ -314,7 +316,7 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{sim::DeedKind, wal::Fs as _};
+    use crate::{sim::DeedKind, storage::wal::Fs as _};
 
     #[test]
     fn a_sole_voter_with_a_flipped_bit_behind_its_log_needs_no_operator() {

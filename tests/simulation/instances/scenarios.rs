@@ -9,7 +9,7 @@ use std::{mem, path::Path, time::Duration};
 use super::run::Run;
 use crate::{
     sim::{machine::DIR, runner::Runner as _},
-    wal::{Fs as _, MANIFEST},
+    storage::wal::{Fs as _, MANIFEST},
 };
 
 pub(super) struct Scenario {

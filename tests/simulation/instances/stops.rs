@@ -8,7 +8,10 @@ use std::{
 };
 
 use super::run::Run;
-use crate::{op::reserved, path::Path, sim::runner::Runner as _};
+use crate::{
+    base::{op::reserved, path::Path},
+    sim::runner::Runner as _,
+};
 
 impl Run {
     /// A rolling restart. Each founder gets permission at its first request, while no other does.

@@ -8,7 +8,10 @@ use super::{
     record::ReconfigRequest,
     system_znodes::{CONFIG, SystemZnodes},
 };
-use crate::{client::Client, id::NodeId, op::Identities, path::Path};
+use crate::{
+    base::{id::NodeId, op::Identities, path::Path},
+    client::Client,
+};
 
 /// Maintains `/zookeeper/config`, and runs `reconfig` requests.
 pub(crate) struct Administration {

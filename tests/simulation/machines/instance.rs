@@ -17,20 +17,22 @@ use parking_lot::Mutex;
 
 use super::{Failure, HostLoop, Line, Process};
 use crate::{
-    config::{Config, ConfigBuilder, RecoveryWait},
+    base::{
+        config::{Config, ConfigBuilder, RecoveryWait},
+        id::NodeId,
+        time::Now,
+    },
+    core::node::{Ended, Peer},
     driver::{Host, HostContext, HostError, Inbox, Log, PlaceholderEndpoint},
-    id::NodeId,
     member::{
         AnchorSettings, Controller, DataDir, Instance, Links, MemberError, Settings,
         TransportAction, anchor::AnchorCall, readiness, stop_request,
     },
-    node::{Ended, Peer},
     sim::{
         Application, Rng,
         builder::CLUSTER,
         machine::{DIR, Machine, Setup, State},
     },
-    time::Now,
 };
 
 /// The options with which an instance starts.

@@ -12,15 +12,15 @@ use std::{
 };
 
 use crate::{
-    id::NodeId,
-    node::Message,
+    base::id::NodeId,
+    core::node::Message,
     sim::{
         Cluster, Rng,
         machine::Machine,
         packet::{Payload, Route},
         process::{Connection, PORT},
     },
-    tcp::{Answer, ProbeError, ProbeOutcome},
+    transport::tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 /// The names and addresses of a run. Machines are given by their positions.

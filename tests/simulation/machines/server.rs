@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 
 use super::{Failure, HostLoop, Line, Process};
 use crate::{
+    base::id::NodeId,
+    core::node::{Ended, Findings, Peer},
     driver::{
         Host, HostError, Inbox, NameProbes,
         numbered::{
@@ -22,13 +24,11 @@ use crate::{
             Supervisor, published_addresses,
         },
     },
-    id::NodeId,
-    node::{Ended, Findings, Peer},
     sim::{
         Application, Rng,
         machine::{DIR, Machine, Setup, State},
     },
-    wal::WalOptions,
+    storage::wal::WalOptions,
     zookeeper::{ServerAddress, simulated::Administration},
 };
 

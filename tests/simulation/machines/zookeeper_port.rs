@@ -24,9 +24,11 @@ use bytes::Bytes;
 
 use super::pipe::{Pipe, Read};
 use crate::{
+    base::{
+        cost::{self, Spent, Unit},
+        id::{NodeId, Secret},
+    },
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
-    cost::{self, Spent, Unit},
-    id::{NodeId, Secret},
     sim::{Cluster, Rng, machine::Machine, network::Network},
     zookeeper::{
         Connection, ConnectionOptions, ListenerOptions, Watches,

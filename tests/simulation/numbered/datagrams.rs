@@ -14,11 +14,13 @@ use bytes::Bytes;
 
 use super::{Conditions, World, voters};
 use crate::{
+    base::{
+        config::Config,
+        id::{ClusterId, NodeId},
+    },
     client::Completion,
-    config::Config,
+    core::node::Role,
     driver::Host,
-    id::{ClusterId, NodeId},
-    node::Role,
     service::Service,
     sim::{network::Datagrams, packet::Payload, runner::Runner as _},
 };

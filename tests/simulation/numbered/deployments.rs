@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::{Conditions, Machine, World, voters};
 use crate::{
+    base::id::Lineage,
     client::Completion,
     driver::{Host, Unhealthy},
-    id::Lineage,
     sim::{
         deployments::{Family, Fate, Listed, Order, Outcome},
         packet::Payload,

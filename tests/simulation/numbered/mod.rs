@@ -22,11 +22,13 @@ pub(super) use self::deployments::families;
 pub use self::scenarios::run_numbered;
 use self::workload::Workload;
 use crate::{
+    base::{
+        config::{Config, Limits},
+        id::{ClusterId, NodeId},
+    },
     client::Client,
-    config::{Config, Limits},
+    core::node::Status,
     driver::{Host, Probes},
-    id::{ClusterId, NodeId},
-    node::Status,
     sim::{
         Cluster, Rng,
         builder::{CLUSTER, MachineKind},
@@ -34,7 +36,7 @@ use crate::{
         network::Datagrams,
         runner::Runner,
     },
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// A cluster of servers and a worker, with the checks of the scenarios.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{Conditions, Machine, World};
 use crate::{
-    id::ClusterId,
-    node::bootstrap_check::listening_period,
+    base::id::ClusterId,
+    core::node::bootstrap_check::listening_period,
     sim::{Rng, runner::Runner as _},
 };
 

@@ -8,16 +8,17 @@ use testkit::length;
 
 use super::{Conditions, World, run_numbered, voters, worker_of};
 use crate::{
+    base::{op::OpError, path::Path},
     client::{Completion, Error},
+    core::{
+        node::Waiting,
+        recipes::State,
+        request::{MembershipError, RequestError},
+        wire::{Body, Frame},
+    },
     driver::{Unhealthy, numbered},
-    node::Waiting,
-    op::OpError,
-    path::Path,
-    recipes::State,
-    request::{MembershipError, RequestError},
     service::Service,
     sim::{packet::Payload, runner::Runner as _},
-    wire::{Body, Frame},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

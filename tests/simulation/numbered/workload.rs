@@ -9,10 +9,12 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{CreateMode, Filter, Op, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Written},
-    namespace::{Contents, View},
-    op::{CreateMode, Filter, Op, Txn},
-    path::Path,
+    core::namespace::{Contents, View},
     service::Service,
     sim::{Rng, machine::Machine},
 };

@@ -21,11 +21,13 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::{Lineage, NodeId},
+        op::CreateMode,
+        path::Path,
+    },
+    core::node::Status,
     driver::numbered::{Ensemble, is_same_server},
-    id::{Lineage, NodeId},
-    node::Status,
-    op::CreateMode,
-    path::Path,
     sim::{
         Cluster,
         deployments::{Family, Outcome},

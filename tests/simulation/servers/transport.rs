@@ -4,9 +4,9 @@
 use std::{mem, net::Ipv4Addr, time::Duration};
 
 use crate::{
+    base::id::NodeId,
+    core::node::{Message, PresenceSource},
     driver::numbered::{Connection, is_same_server},
-    id::NodeId,
-    node::{Message, PresenceSource},
     sim::{Cluster, machine::Machine, packet::Route},
 };
 

@@ -13,15 +13,19 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 
 use crate::{
-    client::{Changes, Client, Completion, Session, Watcher, Written},
-    namespace::View,
-    node::{Caller, ReadOp, ReadOutcome},
-    op::{
-        Acl, CreateMode, Detail, DigestId, Event, Filter, Grant, Identities, Identity, List, Op,
-        Principal, Rights, Stat, Txn,
+    base::{
+        op::{
+            Acl, CreateMode, Detail, DigestId, Event, Filter, Grant, Identities, Identity, List,
+            Op, Principal, Rights, Stat, Txn,
+        },
+        path::Path,
     },
-    path::Path,
-    request::{Consistency, Watch},
+    client::{Changes, Client, Completion, Session, Watcher, Written},
+    core::{
+        namespace::View,
+        node::{Caller, ReadOp, ReadOutcome},
+        request::{Consistency, Watch},
+    },
     sim::{Rng, check::Leaks, rng::mix},
 };
 

@@ -11,11 +11,13 @@
 use std::time::Duration;
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Guard, Op, Outcome, Txn},
+        path::Path,
+    },
     client::{Acquire, Completion, Position, Session, Written},
-    id::Zxid,
-    op::{Guard, Op, Outcome, Txn},
-    path::Path,
-    recipes::State,
+    core::recipes::State,
     sim::Instance,
 };
 

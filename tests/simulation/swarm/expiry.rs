@@ -7,10 +7,12 @@
 use std::time::Duration;
 
 use crate::{
+    base::{
+        id::{LeaseId, Zxid},
+        op::{CreateMode, Op, Txn},
+        path::Path,
+    },
     client::{Completion, Lease, LeaseState, Session, Written},
-    id::{LeaseId, Zxid},
-    op::{CreateMode, Op, Txn},
-    path::Path,
     sim::Instance,
 };
 

@@ -6,10 +6,9 @@
 use std::{path::Path, time::Duration};
 
 use crate::{
-    id::NodeId,
-    op::Op,
+    base::{id::NodeId, op::Op},
     sim::{Cluster, Plan, Rng, Violation, builder::MachineKind, machine::DIR},
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// Runs one seed on machines of the given kind.

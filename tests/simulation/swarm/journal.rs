@@ -16,12 +16,14 @@ use std::{
 };
 
 use crate::{
+    base::{
+        id::{LeaseId, NodeId, SessionId, Zxid},
+        op::{List, Stat},
+        path::Path,
+        time::Now,
+    },
     client::SessionKey,
-    id::{LeaseId, NodeId, SessionId, Zxid},
-    namespace::View,
-    node::CallId,
-    op::{List, Stat},
-    path::Path,
+    core::{namespace::View, node::CallId},
     sim::{
         Cluster,
         builder::MachineKind,
@@ -30,7 +32,6 @@ use crate::{
             check_votes,
         },
     },
-    time::Now,
 };
 
 use super::{

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::progress::Bounds;
 use crate::{
-    config::{ConfigBuilder, Limits, Retention},
+    base::config::{ConfigBuilder, Limits, Retention},
     sim::world::World,
 };
 

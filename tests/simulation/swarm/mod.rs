@@ -42,8 +42,8 @@ mod zookeeper;
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use crate::{
-    config::{ConfigBuilder, FRAME_LIMIT_MIN},
-    node::Node,
+    base::config::{ConfigBuilder, FRAME_LIMIT_MIN},
+    core::node::Node,
     sim::{
         Application, Cluster, DeedKind, Faults, Instance, Plan, Rng, Violation,
         clients::{ClientKind, Sockets, Streams},

@@ -12,12 +12,9 @@ use std::{
 };
 
 use crate::{
+    base::{id::Zxid, op::Filter, path::Path},
     client::{Answer, Completion, Watcher},
-    id::Zxid,
-    node::ReadOp,
-    op::Filter,
-    path::Path,
-    request::Consistency,
+    core::{node::ReadOp, request::Consistency},
     sim::Instance,
 };
 

@@ -12,11 +12,13 @@ use super::{
     worker::{REGISTERS, RESOURCES, seen},
 };
 use crate::{
+    base::{
+        id::{Lineage, Zxid},
+        op::{self, CreateMode, Op, Outcome},
+        path::Path,
+    },
     client::{Changes, Error},
-    id::{Lineage, Zxid},
-    node::{CallId, Event, Fence, Node},
-    op::{self, CreateMode, Op, Outcome},
-    path::Path,
+    core::node::{CallId, Event, Fence, Node},
     sim::{
         Instance, Rng,
         check::{Operation, Seen},

@@ -9,10 +9,12 @@
 use std::collections::VecDeque;
 
 use crate::{
+    base::{
+        op::{CreateMode, Stat},
+        path::Path,
+    },
     client::{Completion, Error, Session, SessionKey, Written},
-    op::{CreateMode, Stat},
-    path::Path,
-    request::{Consistency, RequestError, Unknown},
+    core::request::{Consistency, RequestError, Unknown},
     sim::check::ExactlyOnce,
 };
 

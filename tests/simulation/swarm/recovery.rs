@@ -24,11 +24,13 @@ use super::{
     worker::CREDIT,
 };
 use crate::{
+    base::{
+        id::NodeId,
+        op::{CreateMode, OpError},
+        path::Path,
+    },
     client::{Completion, Error, Written},
-    id::NodeId,
-    op::{CreateMode, OpError},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     sim::{Cluster, Rng, Violation, check::check_restores, machine::Machine, world::World},
 };
 

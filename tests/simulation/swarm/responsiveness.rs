@@ -9,12 +9,13 @@
 use std::time::Duration;
 
 use crate::{
+    base::{
+        id::NodeId,
+        op::{CreateMode, Filter},
+        path::Path,
+    },
     client::{Client, Completion, Error, Session},
-    id::NodeId,
-    node::Status,
-    op::{CreateMode, Filter},
-    path::Path,
-    request::Consistency,
+    core::{node::Status, request::Consistency},
     sim::{Cluster, Rng, Violation},
 };
 

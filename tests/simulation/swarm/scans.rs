@@ -18,11 +18,13 @@ use bytes::Bytes;
 
 use super::journal::Journal;
 use crate::{
+    base::{
+        id::{LeaseId, Zxid},
+        op::{Check, Child, ChildRange, Guard, List, Op, OpError, Outcome, Relation, Txn},
+        path::Path,
+    },
     client::{Completion, Error, Scan, Session, Written},
-    id::{LeaseId, Zxid},
-    op::{Check, Child, ChildRange, Guard, List, Op, OpError, Outcome, Relation, Txn},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     sim::{Instance, Rng},
 };
 

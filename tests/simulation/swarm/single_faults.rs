@@ -10,9 +10,9 @@ use std::{cell::RefCell, time::Duration};
 
 use super::progress::{Bounds, Failure, Progress};
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Cluster, Rng, Violation},
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// Injects faults into `live` members, each once the previous one no longer excuses any client.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::progress::Bounds;
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Cluster, Rng, Violation},
 };
 

@@ -10,7 +10,7 @@ use std::{
 
 use super::progress::Bounds;
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Cluster, Rng, Violation},
 };
 

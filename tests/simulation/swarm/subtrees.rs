@@ -9,11 +9,13 @@
 use std::time::Duration;
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{CreateMode, List, Op, Quota, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Session, Written},
-    id::Zxid,
-    namespace::View,
-    op::{CreateMode, List, Op, Quota, Txn},
-    path::Path,
+    core::namespace::View,
     sim::Instance,
 };
 

@@ -11,9 +11,8 @@
 use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 
 use crate::{
+    base::{config::Limits, path::Path},
     client::{Client, Completion, Error, Session, Written},
-    config::Limits,
-    path::Path,
     sim::{
         Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clients::ClientKind, sleep,
     },

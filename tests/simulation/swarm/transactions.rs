@@ -9,9 +9,11 @@
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        op::{Check, CreateMode, Guard, Op, OpError, Outcome, Stat, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Error, Session, Written},
-    op::{Check, CreateMode, Guard, Op, OpError, Outcome, Stat, Txn},
-    path::Path,
     sim::{
         Rng,
         check::{Operation, Seen, Test, Told, Transaction},

@@ -25,13 +25,17 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    base::{
+        id::{NodeId, Zxid},
+        op::{CreateMode, Filter, OpError, Outcome, Stat},
+        path::Path,
+    },
     client::{Answer, Completion, Error, Session, Watcher, Written},
-    id::{NodeId, Zxid},
-    namespace::View,
-    node::ReadOp,
-    op::{CreateMode, Filter, OpError, Outcome, Stat},
-    path::Path,
-    request::{Consistency, Watch},
+    core::{
+        namespace::View,
+        node::ReadOp,
+        request::{Consistency, Watch},
+    },
     sim::{
         Application, Instance,
         check::{Operation, Seen},

@@ -1,4 +1,4 @@
-//! Regenerates `src/proto.rs` from `proto/quorate.proto`, without a protoc.
+//! Regenerates `src/base/proto.rs` from `proto/quorate.proto`, without a protoc.
 //!
 //! Run from the project's root: `cargo run --manifest-path tools/protogen/Cargo.toml`.
 
@@ -17,6 +17,6 @@ fn generate() -> Result<(), Box<dyn Error>> {
     prost_build::Config::new().bytes(["."]).out_dir(&out).compile_fds(descriptors)?;
     let code = fs::read_to_string(out.join("quorate.rs"))?;
     let head = "//! Generated from proto/quorate.proto by tools/protogen; do not edit.\n\n";
-    fs::write(Path::new("src/proto.rs"), format!("{head}{code}"))?;
+    fs::write(Path::new("src/base/proto.rs"), format!("{head}{code}"))?;
     Ok(())
 }

@@ -7,13 +7,16 @@ use bytes::Bytes;
 
 use super::{RemoteClient, RemoteServer};
 use crate::{
-    dispatch::ids::ConnectionId,
-    driver::server::loads::SESSIONS_MAX,
-    node::Node,
-    op::{OpError, Rights},
-    path::Path,
-    remote::ServerPayload,
-    request::{AdminRequest, Caller, ClientKind, ClientLoad, SubmitError},
+    base::{
+        op::{OpError, Rights},
+        path::Path,
+    },
+    core::{
+        node::Node,
+        remote::ServerPayload,
+        request::{AdminRequest, Caller, ClientKind, ClientLoad, SubmitError},
+    },
+    driver::{dispatch::ids::ConnectionId, server::loads::SESSIONS_MAX},
 };
 
 impl RemoteClient {

@@ -4,13 +4,15 @@
 
 use super::{RemoteClient, RemoteServer};
 use crate::{
-    dispatch::{
+    core::{
+        node::Node,
+        remote::ServerPayload,
+        request::{Claim, ClaimStatus},
+    },
+    driver::dispatch::{
         ids::ConnectionId,
         routes::{Routes, WatchOwner},
     },
-    node::Node,
-    remote::ServerPayload,
-    request::{Claim, ClaimStatus},
 };
 
 impl RemoteServer {
@@ -85,8 +87,8 @@ mod tests {
     use super::{super::RemoteSession, *};
     use crate::{
         ClusterId, Config, NodeId, Path, Zxid,
-        id::{Boot, SessionId, StoreId},
-        node::Restored,
+        base::id::{Boot, SessionId, StoreId},
+        core::node::Restored,
     };
 
     #[test]

@@ -1,4 +1,4 @@
-//! The member side of the [remote protocol](crate::remote).
+//! The member side of the [remote protocol](crate::core::remote).
 //!
 //! The transport (`tcp::remote_connections`) decodes the messages of remote clients and passes them
 //! to the run loop. [`RemoteServer`] submits them to the node in order, and returns the responses
@@ -29,25 +29,29 @@ use self::{
     state::{AddressList, StateAnnouncements},
 };
 use crate::{
+    base::{
+        collections::{SmallMap, SmallMapExt},
+        flow::Source,
+        id::{LeaseId, Secret, SessionId, Zxid},
+        op::{Identities, OpError, Outcome, Rights, reserved::SERVER_LIST},
+        path::Path,
+    },
     client::state::stream::Delivery,
-    collections::{SmallMap, SmallMapExt},
-    dispatch::{
+    core::{
+        namespace::{Contents, SNAPSHOTS_MAX},
+        node::Node,
+        remote::{
+            ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerMessage,
+            ServerPayload, ZnodeEntry,
+        },
+        request::{
+            Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
+            RequestError, SessionEndpoint, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+        },
+    },
+    driver::dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, WatchOwner},
-    },
-    flow::Source,
-    id::{LeaseId, Secret, SessionId, Zxid},
-    namespace::{Contents, SNAPSHOTS_MAX},
-    node::Node,
-    op::{Identities, OpError, Outcome, Rights, reserved::SERVER_LIST},
-    path::Path,
-    remote::{
-        ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerMessage, ServerPayload,
-        ZnodeEntry,
-    },
-    request::{
-        Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
-        RequestError, SessionEndpoint, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 

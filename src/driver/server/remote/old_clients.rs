@@ -6,11 +6,13 @@ use slog::{Logger, warn};
 
 use super::RemoteServer;
 use crate::{
-    dispatch::{ids::ConnectionId, routes::Routes},
-    node::Node,
-    release::Release,
-    remote::ServerPayload,
-    request::{Detach, SubmitError},
+    base::release::Release,
+    core::{
+        node::Node,
+        remote::ServerPayload,
+        request::{Detach, SubmitError},
+    },
+    driver::dispatch::{ids::ConnectionId, routes::Routes},
 };
 
 /// The refusals that wait for the next warning. A refused client keeps reconnecting, so a warning

@@ -3,13 +3,15 @@
 
 use super::RemoteServer;
 use crate::{
-    dispatch::{
+    core::{
+        node::Node,
+        remote::ServerPayload,
+        request::{Attachment, Endpoint, OpenerKind, Request},
+    },
+    driver::dispatch::{
         ids::ConnectionId,
         routes::{Routes, Waiter},
     },
-    node::Node,
-    remote::ServerPayload,
-    request::{Attachment, Endpoint, OpenerKind, Request},
 };
 
 impl RemoteServer {
@@ -46,7 +48,7 @@ impl RemoteServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{id::Secret, request::SubmitError};
+    use crate::{base::id::Secret, core::request::SubmitError};
 
     /// A connection can open any number of sessions, one after the other, so their secrets must not
     /// pile up.

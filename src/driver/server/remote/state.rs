@@ -7,12 +7,14 @@ use std::{mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
+    base::collections::{self, CollectOrdered},
     client::state::contact::LEADERLESS_MAX,
-    collections::{self, CollectOrdered},
-    dispatch::ids::ConnectionId,
-    node::Node,
-    remote::{MemberState, PROTOCOL_VERSION, RemoteQueue, ServerPayload},
-    request::Endpoint as _,
+    core::{
+        node::Node,
+        remote::{MemberState, PROTOCOL_VERSION, RemoteQueue, ServerPayload},
+        request::Endpoint as _,
+    },
+    driver::dispatch::ids::ConnectionId,
 };
 
 /// The states that were sent to the clients, and their times.

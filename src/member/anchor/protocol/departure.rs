@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{Idling, Protocol};
 use crate::{
+    base::mutant::Mutant,
     member::anchor::facts::{DataRank, Facts, InstanceStanding, MemberFacts, Step, Successor},
-    mutant::Mutant,
 };
 
 /// The time after which a process that leaves its cluster stops, whether or not it has left.

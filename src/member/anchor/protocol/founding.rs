@@ -8,8 +8,12 @@ use std::{iter, time::Duration};
 
 use super::{FOUNDING, Protocol, RENEWAL_INTERVAL, RESCUE};
 use crate::{
-    config::{RecoveryWait, recovery::round_up_to_seconds},
-    id::Lineage,
+    base::{
+        config::{RecoveryWait, recovery::round_up_to_seconds},
+        id::Lineage,
+        mutant::Mutant,
+    },
+    core::namespace::RESTORE_JUMP,
     member::{
         anchor::{
             facts::{Decision, Facts, InstanceStanding, Step},
@@ -18,8 +22,6 @@ use crate::{
         },
         rescue::with_drift,
     },
-    mutant::Mutant,
-    namespace::RESTORE_JUMP,
 };
 
 /// A lack of disk space that would keep a new cluster from starting on this instance.

@@ -12,8 +12,12 @@ use super::{
     renewal::{RENEWAL_CALLS, TURNS_TIME},
 };
 use crate::{
-    config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
-    id::{Lineage, NodeId},
+    base::{
+        config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
+        id::{Lineage, NodeId},
+        mutant::Mutant,
+    },
+    core::node::Status,
     member::{
         anchor::{
             facts::{Facts, InstanceStanding, MemberFacts, Step, Successor},
@@ -22,8 +26,6 @@ use crate::{
         },
         rescue::with_drift,
     },
-    mutant::Mutant,
-    node::Status,
 };
 
 /// The progress of the local node's suspension. The states are listed in their usual order.

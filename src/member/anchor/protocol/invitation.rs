@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use super::{OVERDUE, Protocol};
 use crate::{
-    config::recovery::round_up_to_seconds,
+    base::{config::recovery::round_up_to_seconds, mutant::Mutant},
     member::anchor::{
         facts::Facts,
         record::{Invitation, PAUSE_MAX, Record, State},
         register::CALL_TIMEOUT,
     },
-    mutant::Mutant,
 };
 
 /// The side of an instance that does not renew the record.

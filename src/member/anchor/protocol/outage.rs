@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::{Protocol, RESCUE};
 use crate::{
+    base::mutant::Mutant,
+    core::node::Status,
     member::{
         anchor::{
             facts::{Facts, InstanceStanding, Outage},
@@ -13,8 +15,6 @@ use crate::{
         },
         rescue::with_drift,
     },
-    mutant::Mutant,
-    node::Status,
 };
 
 /// One process's state for outages of the anchor.

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 
 use super::Protocol;
 use crate::{
-    collections::CollectOrdered, config::StoredPosition, id::Lineage, member::anchor::Record,
+    base::{collections::CollectOrdered, config::StoredPosition, id::Lineage},
+    member::anchor::Record,
     service::Survey,
 };
 

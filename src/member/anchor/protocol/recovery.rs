@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Protocol, RESCUE};
 use crate::{
-    config::RecoveryWait,
+    base::{config::RecoveryWait, mutant::Mutant},
     member::{
         anchor::{
             facts::{Decision, Facts, MemberFacts, Step},
@@ -17,7 +17,6 @@ use crate::{
         },
         rescue::with_drift,
     },
-    mutant::Mutant,
 };
 
 impl Protocol {

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use super::Protocol;
 use crate::{
-    config::ClusterWait,
-    consensus::Commit,
+    base::{config::ClusterWait, id::Lineage, mutant::Mutant},
+    core::{
+        consensus::Commit,
+        node::{PermitNeeds, PermitRequest, Status},
+    },
     driver::probes::stopping::voters,
-    id::Lineage,
     member::anchor::{
         facts::{Decision, Facts, InstanceStanding, Step},
         record::Record,
         register::AnchorReply,
         votes::PROBATION,
     },
-    mutant::Mutant,
-    node::{PermitNeeds, PermitRequest, Status},
 };
 
 /// The progress of the renewals.

@@ -3,7 +3,8 @@
 
 use super::{OVERDUE, Protocol, READING, blank_record, idling::is_idle_by};
 use crate::{
-    consensus::Commit,
+    base::mutant::Mutant,
+    core::consensus::Commit,
     member::{
         anchor::{
             facts::{Decision, Facts, Step, UnstartedStore},
@@ -11,7 +12,6 @@ use crate::{
         },
         introduction::{InstanceStage, Introduction},
     },
-    mutant::Mutant,
 };
 
 impl Protocol {

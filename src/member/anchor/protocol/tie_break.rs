@@ -9,9 +9,15 @@ use std::time::Duration;
 
 use super::{Protocol, last_commit};
 use crate::{
-    consensus::{Commit, OfferId},
+    base::{
+        id::{Lineage, NodeId},
+        mutant::Mutant,
+    },
+    core::{
+        consensus::{Commit, OfferId},
+        node::{Recorded, RecordedOffer, Status},
+    },
     driver::probes::stopping::voters,
-    id::{Lineage, NodeId},
     member::{
         anchor::{
             facts::{Decision, Facts, MemberFacts, Step},
@@ -19,8 +25,6 @@ use crate::{
         },
         introduction::LogPosition,
     },
-    mutant::Mutant,
-    node::{Recorded, RecordedOffer, Status},
 };
 
 /// The progress of this process's claims.

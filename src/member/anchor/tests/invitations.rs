@@ -7,7 +7,7 @@ use super::{
     super::record::{Invitation, Offer},
     *,
 };
-use crate::consensus::OfferId;
+use crate::core::consensus::OfferId;
 
 /// Returns an invitation with a pause of `seconds`.
 fn invitation(seconds: u64, nonces: &[u64]) -> Option<Invitation> {

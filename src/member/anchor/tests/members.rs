@@ -1,7 +1,7 @@
 //! The decisions of an instance whose store has the data of a member.
 
 use super::*;
-use crate::{member::introduction::InstanceStage, namespace::RESTORE_JUMP};
+use crate::{core::namespace::RESTORE_JUMP, member::introduction::InstanceStage};
 
 #[test]
 fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {

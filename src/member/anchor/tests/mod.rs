@@ -24,14 +24,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::*;
 use crate::{
-    config::Config,
-    id::{Boot, ClusterId, Lineage, NodeId, StoreId, Zxid},
+    base::{
+        config::Config,
+        id::{Boot, ClusterId, Lineage, NodeId, StoreId, Zxid},
+    },
+    core::node::{MemberEntry, Node, Restored, Status},
     member::{
         RescueError,
         introduction::{Anchored, Introduction, LogPosition},
         settings::Settings,
     },
-    node::{MemberEntry, Node, Restored, Status},
 };
 
 /// The cluster that the record names at first.

@@ -5,9 +5,11 @@
 
 use super::*;
 use crate::{
-    config::RecoveryWait,
-    consensus::Commit,
-    node::{ListedVoters, PermitStatus},
+    base::config::RecoveryWait,
+    core::{
+        consensus::Commit,
+        node::{ListedVoters, PermitStatus},
+    },
 };
 
 const fn seconds(count: u64) -> Duration {

@@ -4,9 +4,11 @@
 
 use super::*;
 use crate::{
-    config::{ClusterWait, RecoveryWait},
-    consensus::Commit,
-    node::{PermitNeeds, PermitRequest},
+    base::config::{ClusterWait, RecoveryWait},
+    core::{
+        consensus::Commit,
+        node::{PermitNeeds, PermitRequest},
+    },
 };
 
 impl Instance {

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    config::RecoveryWait,
-    consensus::{Commit, OfferId},
+    base::config::RecoveryWait,
+    core::consensus::{Commit, OfferId},
     member::{
         anchor::record::{Invitation, Offer},
         directory::Location,

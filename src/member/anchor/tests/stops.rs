@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    config::{RecoveryWait, StoredPosition},
+    base::config::{RecoveryWait, StoredPosition},
     member::directory::Location,
     service::Survey,
 };

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::{
-    consensus::{Commit, OfferId},
+    core::{
+        consensus::{Commit, OfferId},
+        node::RecordedOffer,
+    },
     member::anchor::record::Offer,
-    node::RecordedOffer,
 };
 
 const ID: OfferId = OfferId::new(7).unwrap();

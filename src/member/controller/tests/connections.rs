@@ -2,8 +2,8 @@
 
 use super::{harness::probes, *};
 use crate::{
-    node::{Peer, Role},
-    release::Release,
+    base::release::Release,
+    core::node::{Peer, Role},
 };
 
 /// The addresses of the members 1 to 4. The last is not a founder.

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::{
+    base::release::Release,
+    core::node::Role,
     member::{
         anchor::{AnchorCall, AnchorReply, AnchorRequest},
         introduction::Anchored,
         settings::AnchorSettings,
     },
-    node::Role,
-    release::Release,
 };
 
 /// The controller of member 1, and everything that it observes. Actions other than probes and calls

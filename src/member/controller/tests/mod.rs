@@ -21,11 +21,13 @@ use std::net::IpAddr;
 use self::harness::Harness;
 use super::*;
 use crate::{
-    config::Config,
-    id::{Boot, ClusterId, StoreId},
+    base::{
+        config::Config,
+        id::{Boot, ClusterId, StoreId},
+    },
+    core::node::{Conflict, MemberEntry, Node, Restored},
     member::introduction::{InstanceStage, Introduction, LogPosition, PeerEntry},
-    node::{Conflict, MemberEntry, Node, Restored},
-    tcp::{Answer, ProbeError, ProbeOutcome},
+    transport::tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
 /// The lineage of the controller's own cluster.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{plan::loads, roster::session_of};
-use crate::{path::Path, service::Term, task::Notify};
+use crate::{base::path::Path, service::Term, sys::task::Notify};
 
 /// The terms and loads of all groups in which one service takes part.
 #[derive(Default)]

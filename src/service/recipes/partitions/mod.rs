@@ -30,11 +30,12 @@ use super::{
     definition::{Size, conflict},
 };
 use crate::{
+    base::path::Path,
     client::{Completion, Error},
-    path::Path,
-    service::operating::Part,
-    service::{Followed, JobOutput, Operation, Service, Term, parse_path, writer::Writer},
-    task::guarded_bytes,
+    service::{
+        Followed, JobOutput, Operation, Service, Term, operating::Part, parse_path, writer::Writer,
+    },
+    sys::task::guarded_bytes,
 };
 
 /// # Partitions

@@ -9,11 +9,13 @@ use futures_util::future::BoxFuture;
 
 use super::member::GroupMember;
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{CreateMode, Guard, Op, OpError, Txn},
+        path::Path,
+    },
     client::Error,
-    mutant::Mutant,
-    op::{CreateMode, Guard, Op, OpError, Txn},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{
         FailureCause, Followed,
         failure::{FailureSubject, Payload, Streak, TermFailure, panic_cause},
@@ -26,7 +28,7 @@ use crate::{
         reporter::ClaimRole,
         retry::Retrier,
     },
-    task::Until,
+    sys::task::Until,
 };
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.

@@ -16,7 +16,7 @@ use super::{
     roster::{Probation, RosterEntry, identity_of, is_member},
     strategy::rebalance,
 };
-use crate::{client::Error, collections::CollectOrdered};
+use crate::{base::collections::CollectOrdered, client::Error};
 
 /// The partitions of each member, by name.
 #[derive(PartialEq, Eq, Debug)]
@@ -216,7 +216,7 @@ fn parse_partition(word: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::path::Path;
+    use crate::base::path::Path;
 
     const FIRST: Option<Probation> = Some(Probation::FirstFailure);
     const REPEATED: Option<Probation> = Some(Probation::RepeatedFailure);

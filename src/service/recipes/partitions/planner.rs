@@ -17,13 +17,13 @@ use super::{
     roster::{Probation, RosterEntry, roster},
 };
 use crate::{
+    base::op::{Check, Guard, Op, Relation, Txn},
     client::Error,
-    op::{Check, Guard, Op, Relation, Txn},
     service::{
         Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, retry::Retrier,
         snapshots::Znodes,
     },
-    task::Until,
+    sys::task::Until,
 };
 
 /// One member's planner, with the local copies of the znodes from which it plans.

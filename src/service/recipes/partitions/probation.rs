@@ -14,15 +14,17 @@ use super::{
     roster::{MEMBER_SUFFIX, PROBATION_SUFFIX, Probation, RosterEntry, identity_of, roster},
 };
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{Check, CreateMode, Guard, Op, Relation, Txn},
+        path::Path,
+    },
     client::Error,
-    mutant::Mutant,
-    op::{Check, CreateMode, Guard, Op, Relation, Txn},
-    path::Path,
     service::{
         Followed, Service, Term, recipes::ClaimAttempt, retry::Retrier, snapshots::Znodes,
         writes::WriteOrigin,
     },
-    task::Until,
+    sys::task::Until,
 };
 
 /// The znode that an instance keeps while it is in a group, and deletes only if it leaves in order.
@@ -278,7 +280,7 @@ impl InstanceIdentity {
 /// The name ends with a newline, as the line in `/proc` on Linux does. Removing that would change
 /// the identities of running instances.
 fn host_name() -> Vec<u8> {
-    (crate::platform::system::host_name() + "\n").into_bytes()
+    (crate::sys::platform::system::host_name() + "\n").into_bytes()
 }
 
 /// The time for which a failure is remembered. It outlasts the up to 5 minutes by which Kubernetes

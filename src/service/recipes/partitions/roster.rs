@@ -7,7 +7,10 @@
 
 use bytes::Bytes;
 
-use crate::{collections::CollectOrdered, path::Path, service::snapshots::Znodes};
+use crate::{
+    base::{collections::CollectOrdered, path::Path},
+    service::snapshots::Znodes,
+};
 
 /// One member of a group.
 pub(super) struct RosterEntry<'a> {

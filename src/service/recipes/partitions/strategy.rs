@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use crate::collections;
+use crate::base::collections;
 
 /// The state of a group, from which a [strategy](super::Partitioning::strategy) assigns partitions.
 /// Its members are the instances that share them.

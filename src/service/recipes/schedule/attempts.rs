@@ -9,10 +9,12 @@ use bytes::Bytes;
 
 use super::{as_millis, history::RunReport, system_time};
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{Op, Txn},
+        path::Path,
+    },
     client::{LeaseState, completion::Promise},
-    mutant::Mutant,
-    op::{Op, Txn},
-    path::Path,
     service::{
         FailureCause, Term,
         failure::{FailureSubject, JobSupervisor},
@@ -20,7 +22,7 @@ use crate::{
         job::JobGuard,
         operating::Run,
     },
-    task::Task,
+    sys::task::Task,
 };
 
 /// The number of attempts that have started at one due time.

@@ -10,7 +10,7 @@ use std::{
 use super::{ScheduleEntry, TIME_MAX, as_millis, millis_rounded_up, system_time, unix_ms};
 use crate::{
     client::{Error, state::services::JOB_GRACE},
-    task::guarded,
+    sys::task::guarded,
 };
 
 /// The due times of a [periodic job](crate::Service::schedule), and the handling of runs that are

@@ -19,11 +19,9 @@ use bytes::Bytes;
 
 use super::{Schedule, share::Share, unix_ms};
 use crate::{
+    base::{collections, op::Op, path::Path},
     client::{Error, state::followed::Scope},
-    collections,
-    op::Op,
-    path::Path,
-    recipes::layout::sequence,
+    core::recipes::layout::sequence,
     service::{Followed, Service, snapshots::Znodes, writes::WriteOrigin},
 };
 

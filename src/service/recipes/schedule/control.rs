@@ -13,10 +13,13 @@ use super::{
     progress::listed_times, put, schedule_entries, system_time, upcoming_times,
 };
 use crate::{
+    base::{
+        op::{CreateMode, Op, OpError, Txn},
+        path::Path,
+        time::rfc_3339,
+    },
     client::Error,
-    op::{CreateMode, Op, OpError, Txn},
-    path::Path,
-    request::RequestError,
+    core::request::RequestError,
     service::{
         Operation, Service,
         operating::{RESUME, Run, SCHEDULE_MARKER, SchedulePaths},
@@ -24,7 +27,6 @@ use crate::{
         recipes::definition::conflict,
         writes::unchanged,
     },
-    time::rfc_3339,
 };
 
 /// A handle that shows and controls a [schedule](Service::schedule), from any instance or client.

@@ -3,7 +3,7 @@
 use std::{fmt, ops::RangeInclusive, time::SystemTime};
 
 use super::unix_ms;
-use crate::time::rfc_3339;
+use crate::base::time::rfc_3339;
 
 /// The outcome of one or more consecutive due times, or of a requested run.
 ///

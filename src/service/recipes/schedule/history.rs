@@ -14,8 +14,10 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    op::{Op, Txn},
-    path::Path,
+    base::{
+        op::{Op, Txn},
+        path::Path,
+    },
     service::{
         FailureCause, Term,
         meter::{Meter, Metric},

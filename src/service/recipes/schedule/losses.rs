@@ -7,7 +7,7 @@ use slog::{info, warn};
 use super::{ScheduleOutcome, Scheduler, outcome_name, outcomes::OutcomeEntry};
 use crate::{
     service::{FailureCause, failure::FailureSubject, meter::Metric},
-    task::guarded,
+    sys::task::guarded,
 };
 
 impl Scheduler {

@@ -11,7 +11,7 @@ use std::{future::pending, time::Duration};
 use slog::warn;
 
 use super::{Scheduler, progress::ScheduleProgress};
-use crate::request::Consistency;
+use crate::core::request::Consistency;
 
 impl Scheduler {
     /// Warns if the leader has listed other due times than this call's at two checks in a row.

@@ -6,7 +6,7 @@ use std::{ops::Range, str};
 use bytes::Bytes;
 
 use super::position::Reader;
-use crate::{op::Stat, service::operating::RESUME};
+use crate::{base::op::Stat, service::operating::RESUME};
 
 /// The contents of the znode `quorate-pauses`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -178,7 +178,7 @@ const TIMES_MAX: usize = 32;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Zxid;
+    use crate::base::id::Zxid;
 
     /// Returns the stat of a znode whose zxids equal its times.
     fn stat(ctime_ms: u64, mtime_ms: u64) -> Stat {

@@ -24,10 +24,8 @@ use super::{
     pauses::SchedulePauses, progress::ScheduleProgress,
 };
 use crate::{
+    base::{config::StoredPosition, mutant::Mutant, path::Path},
     client::Error,
-    config::StoredPosition,
-    mutant::Mutant,
-    path::Path,
     service::{ScheduleOutcome, operating::RESUME},
 };
 

@@ -28,8 +28,10 @@ use super::{
     outcomes::{OpenRun, Outcomes, outcome_of_last_attempt},
 };
 use crate::{
-    client::Error, collections::SmallMap, mutant::Mutant, op::Stat, service::operating::Run,
-    task::guarded, time::Downtime,
+    base::{collections::SmallMap, mutant::Mutant, op::Stat, time::Downtime},
+    client::Error,
+    service::operating::Run,
+    sys::task::guarded,
 };
 
 /// The progress of a schedule. `last` and the `outcomes` each have a znode of their own, and the

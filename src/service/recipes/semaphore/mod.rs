@@ -21,18 +21,22 @@ use super::{
     definition::{Definition, Size, conflict},
 };
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{Check, CreateMode, Field, Guard, List, Op, OpError, Relation, Txn},
+        path::Path,
+    },
     client::Error,
-    mutant::Mutant,
-    op::{Check, CreateMode, Field, Guard, List, Op, OpError, Relation, Txn},
-    path::Path,
-    recipes::Layout,
-    request::Consistency,
-    service::operating::{self, SEMAPHORE_MARKER},
+    core::{recipes::Layout, request::Consistency},
     service::{
-        Operation, RETRY_DELAY, Service, parse_path, releases::Tracked, retry::Cause,
+        Operation, RETRY_DELAY, Service,
+        operating::{self, SEMAPHORE_MARKER},
+        parse_path,
+        releases::Tracked,
+        retry::Cause,
         writer::Writer,
     },
-    task::Until,
+    sys::task::Until,
 };
 
 /// # Semaphores

@@ -20,12 +20,16 @@ use super::{
     queue::{Key, Part, Queue},
 };
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Children, Event, Filter, List, Stat},
+        path::Path,
+    },
     client::{Client, Completion, Error, Watcher, ownership::Ownership},
-    id::Zxid,
-    op::{Children, Event, Filter, List, Stat},
-    path::Path,
-    recipes::follower::{CopyChange, PageRequest, QueueFollower},
-    request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
+    core::{
+        recipes::follower::{CopyChange, PageRequest, QueueFollower},
+        request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
+    },
     service::{
         RETRY_DELAY,
         hidden::WAITER_CHECK_INTERVAL,
@@ -33,7 +37,7 @@ use crate::{
         recipes::definition::{Size, foreign},
         registry::Registered,
     },
-    task::{Notify, Until},
+    sys::task::{Notify, Until},
 };
 
 /// The copy of one semaphore. Its task is cancelled when the last waiter has left.
@@ -547,8 +551,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        op::EventKind,
-        recipes::Layout,
+        base::op::EventKind,
+        core::recipes::Layout,
         service::{
             recipes::semaphore::{Semaphore, queue::place_prefix},
             registry::Registry,

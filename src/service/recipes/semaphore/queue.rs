@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    mutant::Mutant,
-    recipes::{Layout, layout::sequence},
+    base::mutant::Mutant,
+    core::recipes::{Layout, layout::sequence},
 };
 
 /// The permits and places of a semaphore, divided by whether the limit covers them.

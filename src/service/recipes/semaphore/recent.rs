@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use parking_lot::Mutex;
 
-use crate::path::Path;
+use crate::base::path::Path;
 
 /// The paths whose znodes probably exist, each with the time of its last use, oldest first.
 #[derive(Default)]

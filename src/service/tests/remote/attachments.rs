@@ -4,7 +4,7 @@
 //! handle, which then ends with `Detach::Moved`. That must also hold if responses are lost.
 
 use super::*;
-use crate::{client::Completion, id::Secret};
+use crate::{base::id::Secret, client::Completion};
 
 const SECRET: Secret = Secret::from_bytes([9; 16]);
 const TTL: Duration = Duration::from_secs(30);

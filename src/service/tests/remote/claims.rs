@@ -8,13 +8,17 @@ use std::time::Duration;
 
 use super::{RemoteClient, held, path};
 use crate::{
+    base::{
+        config::Limits,
+        op::{Acl, CreateMode, Grant, Principal, Rights},
+    },
     client::{Error, Position, Session, call::Start},
-    config::Limits,
+    core::{
+        recipes::{State, contender::OwnZnode},
+        remote::{ServerMessage, ServerPayload},
+        request::{Claim, ClaimStatus, Request, SessionEndpoint as _},
+    },
     driver::tests::Testbed,
-    op::{Acl, CreateMode, Grant, Principal, Rights},
-    recipes::{State, contender::OwnZnode},
-    remote::{ServerMessage, ServerPayload},
-    request::{Claim, ClaimStatus, Request, SessionEndpoint as _},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,11 +9,13 @@ use std::time::Duration;
 use super::{RemoteClient, path};
 use crate::{
     Path,
+    base::op::{CreateMode, Filter, List},
     client::{Error, LeaseState, Watcher},
+    core::{
+        remote::ServerPayload,
+        request::{Consistency, Detach, Watch, WatchEnd},
+    },
     driver::tests::Testbed,
-    op::{CreateMode, Filter, List},
-    remote::ServerPayload,
-    request::{Consistency, Detach, Watch, WatchEnd},
     service::Service,
 };
 
@@ -296,10 +298,10 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
 #[test]
 #[ignore = "slow"]
 fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() {
-    let short_history = |config: crate::config::ConfigBuilder| {
-        config.limits(crate::config::Limits {
+    let short_history = |config: crate::base::config::ConfigBuilder| {
+        config.limits(crate::base::config::Limits {
             history_count_max: 10,
-            ..crate::config::Limits::default()
+            ..crate::base::config::Limits::default()
         })
     };
     let mut out = RemoteClient::of(Testbed::configured(short_history));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::{
-    op::{Acl, Grant, Op, Principal, Rights},
+    base::op::{Acl, Grant, Op, Principal, Rights},
     service::Followed,
 };
 

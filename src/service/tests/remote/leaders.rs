@@ -5,7 +5,7 @@
 //! `N` leads. With only the right `ADMIN`, a znode is unreadable.
 
 use super::*;
-use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};
+use crate::base::op::{Acl, Grant, Op, Principal, Rights, Txn};
 
 /// The interval of 5 s at which a host checks its followers, plus 500 ms for their requests.
 const CHECK: Duration = Duration::from_millis(5_500);

@@ -18,7 +18,16 @@ use bytes::BytesMut;
 
 use crate::{
     NodeId, Path,
+    base::op::{CreateMode, EventKind, Filter, Identities, Identity, List, OpError},
     client::{Client, Error, LeaseState, Position, Session, SessionKey, call::Call},
+    core::{
+        recipes::State,
+        remote::{
+            ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, RemoteQueue, ServerMessage,
+            ServerPayload,
+        },
+        request::{Consistency, Detach, RequestError, SubmitError, Unknown},
+    },
     driver::{
         HostContext, Inbox, LinkLoop,
         tests::{
@@ -26,15 +35,8 @@ use crate::{
             failures::{fill_up, on_disks},
         },
     },
-    op::{CreateMode, EventKind, Filter, Identities, Identity, List, OpError},
-    recipes::State,
-    remote::{
-        ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, RemoteQueue, ServerMessage,
-        ServerPayload,
-    },
-    request::{Consistency, Detach, RequestError, SubmitError, Unknown},
     service::Service,
-    task::Clock,
+    sys::task::Clock,
 };
 
 fn id(id: u64) -> NodeId {
@@ -620,7 +622,7 @@ fn a_member_survives_any_input_from_a_client() {
     // The seed is arbitrary, and so is the id of the queue above, which no other connection has.
     let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
     let mut below = |n: usize| draw.index(n);
-    let (asks, mut told, mut taken) = (crate::remote::protocol::tests::asks(), Vec::new(), 0);
+    let (asks, mut told, mut taken) = (crate::core::remote::protocol::tests::asks(), Vec::new(), 0);
     for _ in 0..20_000 {
         let mut frame = BytesMut::new();
         // With so few numbers, later messages often refer to earlier requests and watches.

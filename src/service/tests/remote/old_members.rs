@@ -7,11 +7,12 @@ use futures_util::FutureExt;
 
 use crate::{
     ClusterId, Consistency, Error, NodeId, Path, Service,
+    base::{id::Lineage, op::Filter},
+    core::{
+        remote::{Channel, MemberState, Packet, ServerMessage, ServerPayload},
+        request::SubmitError,
+    },
     driver::ClientHost,
-    id::Lineage,
-    op::Filter,
-    remote::{Channel, MemberState, Packet, ServerMessage, ServerPayload},
-    request::SubmitError,
 };
 
 /// Returns the packets with which a member of release 0.8 answers the opening of a channel.

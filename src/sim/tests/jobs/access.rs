@@ -5,10 +5,12 @@ use testkit::log::LogCapture;
 
 use super::{operating::path, *};
 use crate::{
-    id::SessionId,
-    op::{Acl, CreateMode, DigestId, Grant, Identities, Identity, Op, Principal, Rights},
-    path::Path,
-    request::{Consistency, SubmitError},
+    base::{
+        id::SessionId,
+        op::{Acl, CreateMode, DigestId, Grant, Identities, Identity, Op, Principal, Rights},
+        path::Path,
+    },
+    core::request::{Consistency, SubmitError},
     service::{
         Schedule,
         operating::{DrainScope, SessionRecord, ttl_to_await},
@@ -308,7 +310,7 @@ fn an_instance_warns_if_another_client_has_taken_the_place_of_its_record() {
         mode: CreateMode::Persistent,
         acl: None,
     };
-    test.fleet.wait(test.service("b").txn(crate::op::Txn::all([delete, create]))).unwrap();
+    test.fleet.wait(test.service("b").txn(crate::base::op::Txn::all([delete, create]))).unwrap();
     test.fleet.run_for(8 * SECOND);
     assert_eq!(test.count("another client has created a znode in its place"), 1);
 }

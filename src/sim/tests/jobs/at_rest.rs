@@ -7,7 +7,7 @@
 use testkit::length;
 
 use super::*;
-use crate::cost::{Spent, Unit};
+use crate::base::cost::{Spent, Unit};
 
 #[test]
 fn a_partition_at_rest_is_not_visited() {

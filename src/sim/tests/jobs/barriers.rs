@@ -6,9 +6,11 @@
 
 use super::{fixtures::*, operating::path, *};
 use crate::{
+    base::{
+        op::{CreateMode, Op, OpError, Rights, Txn},
+        path::Path,
+    },
     client::Session,
-    op::{CreateMode, Op, OpError, Rights, Txn},
-    path::Path,
 };
 
 /// Passes a barrier of two with two new participants, and returns the round.

@@ -10,11 +10,9 @@ use super::{
     *,
 };
 use crate::{
+    base::{config::Limits, op::List},
     client::{Position, Session},
-    config::Limits,
-    op::List,
-    recipes::State,
-    request::Consistency,
+    core::{recipes::State, request::Consistency},
     service::operating::{Eviction, evict},
     sim::clients::ClientKind,
 };

@@ -3,8 +3,8 @@
 
 use super::{fixtures::*, operating::TTL, *};
 use crate::{
-    op::{OpError, Rights},
-    request::Consistency,
+    base::op::{OpError, Rights},
+    core::request::Consistency,
     service::{
         HeldLock,
         operating::{Eviction, evict, ttl_to_await},
@@ -50,7 +50,7 @@ fn an_eviction_of_claims_that_are_gone_returns_at_once_and_leaves_no_session() {
         // No znode has this path.
         Eviction::Place("/lock/a-lock-0000000007".parse().unwrap(), guard.term().token()),
         // Another znode has taken this path.
-        Eviction::Partition(claim, crate::id::Zxid::ZERO),
+        Eviction::Partition(claim, crate::base::id::Zxid::ZERO),
     ];
     let eviction = fleet.spawn(evict(&fleet.client(0), gone, TTL));
     fleet.expect(Duration::ZERO..=PROMPT, || eviction.is_finished());

@@ -191,7 +191,7 @@ fn an_error_after_an_interruption_is_no_failure() {
     fleet.until(|| call.poll().is_pending() && terms.len() == 1);
     // Deleting the claim interrupts the job. The job then fails with the error of its fenced write,
     // which would end this call without a policy if it counted.
-    let delete = crate::op::Op::Delete { path: terms.last().fence().path, version: None };
+    let delete = crate::base::op::Op::Delete { path: terms.last().fence().path, version: None };
     fleet.wait(fleet.service(1).txn(delete.into())).unwrap();
     let error = fleet.wait(terms.last().put("/value", "")).unwrap_err();
     terms.last().fail(error);
@@ -298,10 +298,10 @@ fn the_fence_of_a_failed_run_ends_before_its_delay() {
         terms.last().fail("no database");
     }
     fleet.run_for(PROMPT);
-    let touch = crate::op::Op::Set { path: "/".parse().unwrap(), data: "".into(), version: None };
-    let fenced = crate::op::Txn::all([touch]).guard(terms.last().fence());
+    let touch = crate::base::op::Op::Set { path: "/".parse().unwrap(), data: "".into(), version: None };
+    let fenced = crate::base::op::Txn::all([touch]).guard(terms.last().fence());
     let error = fleet.wait(fleet.service(1).txn(fenced)).unwrap_err();
-    assert!(matches!(error.op_cause(), Some(crate::op::OpError::GuardFailed { .. })), "{error}");
+    assert!(matches!(error.op_cause(), Some(crate::base::op::OpError::GuardFailed { .. })), "{error}");
     assert_eq!(terms.len(), 4);
 }
 

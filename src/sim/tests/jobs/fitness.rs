@@ -9,8 +9,8 @@ use testkit::log::LogCapture;
 
 use super::{fixtures::*, operating::path, *};
 use crate::{
-    op::{Op, Rights, Txn},
-    request::SubmitError,
+    base::op::{Op, Rights, Txn},
+    core::request::SubmitError,
     service::operating::DrainScope,
 };
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::{operating::path, *};
 use crate::{
-    op::{Acl, Grant, Principal, Rights},
+    base::op::{Acl, Grant, Principal, Rights},
     sim::clients::ClientKind,
 };
 

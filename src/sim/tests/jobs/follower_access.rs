@@ -11,10 +11,12 @@ use super::{
     *,
 };
 use crate::{
+    base::{
+        config::Limits,
+        cost::{Spent, Unit},
+        op::{Acl, CreateMode, Identities, Op, Rights, Txn},
+    },
     client::Completion,
-    config::Limits,
-    cost::{Spent, Unit},
-    op::{Acl, CreateMode, Identities, Op, Rights, Txn},
     service::Followed,
 };
 

@@ -11,9 +11,11 @@ use testkit::length;
 
 use super::{Fleet, Log, MS, PROMPT, SECOND};
 use crate::{
+    base::{
+        op::{Acl, Grant, Identities, Identity, Principal, Rights},
+        path::Path,
+    },
     client::Error,
-    op::{Acl, Grant, Identities, Identity, Principal, Rights},
-    path::Path,
     service::{Followed, Service},
     sim::{Cluster, builder::MachineKind, clients::ClientKind},
 };

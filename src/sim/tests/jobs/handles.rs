@@ -7,10 +7,12 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
+    base::{
+        op::{Acl, Grant, List, Principal, Rights},
+        path::Path,
+    },
     client::LeaseState,
-    op::{Acl, Grant, List, Principal, Rights},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{
         Candidate, HeldLock, Schedule,
         operating::{Eviction, SessionRecord, drain_marker, evict},

@@ -13,7 +13,7 @@ use super::{
     *,
 };
 use crate::{
-    op::{CreateMode, Op, Rights, Txn},
+    base::op::{CreateMode, Op, Rights, Txn},
     service::Schedule,
 };
 
@@ -77,7 +77,7 @@ fn an_owner_that_is_hidden_from_the_start_ends_the_call() {
         let _previous = group_with_a_previous_owner(fleet);
         hide(fleet, OWNER);
         let error = fleet.wait(service.partitions("/group", 1, |_, _| async {})).unwrap_err();
-        assert!(matches!(error.op(), Some(crate::op::OpError::NoAuth { .. })), "{error}");
+        assert!(matches!(error.op(), Some(crate::base::op::OpError::NoAuth { .. })), "{error}");
     });
 }
 
@@ -128,7 +128,7 @@ fn a_registration_that_its_service_may_not_read_is_created_again() {
         fleet.wait(here.update("still me")).unwrap();
         fleet.run_for(SECOND);
         let admin =
-            Service::new(fleet.client(0).with_identities(crate::op::Identities::superuser()));
+            Service::new(fleet.client(0).with_identities(crate::base::op::Identities::superuser()));
         fleet.wait(admin.delete_tree("/workers")).unwrap();
         fleet.run_for(6 * SECOND);
         assert_eq!(children(fleet, "/workers"), 1);

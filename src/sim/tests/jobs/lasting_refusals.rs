@@ -16,9 +16,11 @@ use super::{
     *,
 };
 use crate::{
+    base::{
+        config::Limits,
+        op::{Filter, Identities, Op, Quota, Rights, Txn},
+    },
     client::{Completion, LeaseState, Session, Watcher},
-    config::Limits,
-    op::{Filter, Identities, Op, Quota, Rights, Txn},
     service::{Followed, Schedule},
 };
 

@@ -6,9 +6,11 @@ use super::{
     *,
 };
 use crate::{
-    op::{Acl, Lifetime, Op, OpError, Quota, Rights, Stat, Txn},
-    path::{Path, PathError},
-    request::SubmitError,
+    base::{
+        op::{Acl, Lifetime, Op, OpError, Quota, Rights, Stat, Txn},
+        path::{Path, PathError},
+    },
+    core::request::SubmitError,
 };
 
 fn stat(fleet: &Fleet, at: &str) -> Option<Stat> {
@@ -46,7 +48,7 @@ fn a_put_on_an_ephemeral_znode_is_refused() {
     let create = Op::Create {
         path: path("/e").into(),
         data: "old".into(),
-        mode: crate::op::CreateMode::Ephemeral,
+        mode: crate::base::op::CreateMode::Ephemeral,
         acl: None,
     };
     fleet.wait(owner.txn(create.into())).unwrap();
@@ -83,7 +85,8 @@ fn a_value_an_acl_or_a_quota_keeps_the_container_of_a_recipe() {
         fleet.wait(service.with_lock(at("acl/semaphore/lock"), async |_| {})).unwrap();
         fleet.wait(service.with_lock(at("semaphore/inner/lock"), async |_| {})).unwrap();
         fleet.wait(service.semaphore(at("semaphore"), 2).run(async |_| {})).unwrap();
-        let own = service.client().create(&path(&at("own")), "", crate::op::CreateMode::Container);
+        let own =
+            service.client().create(&path(&at("own")), "", crate::base::op::CreateMode::Container);
         fleet.wait(own).unwrap();
         fleet.wait(service.client().set_acl(&path(&at("own")), Acl::open(), None)).unwrap();
 

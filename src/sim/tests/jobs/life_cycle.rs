@@ -2,7 +2,7 @@
 //! (docs/jobs.md, "The time of a shutdown").
 
 use super::*;
-use crate::{
+use crate::base::{
     op::{Acl, DigestId, Grant, Principal, Rights},
     path::Path,
 };

@@ -9,9 +9,11 @@ use super::{
     *,
 };
 use crate::{
-    config::Limits,
-    op::{Lifetime, Op, Quota, Rights},
-    recipes::Layout,
+    base::{
+        config::Limits,
+        op::{Lifetime, Op, Quota, Rights},
+    },
+    core::recipes::Layout,
 };
 
 /// Returns one kind of lock for a path.
@@ -293,7 +295,7 @@ fn znodes_of_locks(fleet: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     let mut unvisited = vec!["/orders".to_owned()];
     while let Some(at) = unvisited.pop() {
-        let Ok(page) = view.list(&crate::op::List::of(path(&at))) else { continue };
+        let Ok(page) = view.list(&crate::base::op::List::of(path(&at))) else { continue };
         unvisited.extend(page.children.iter().map(|child| format!("{at}/{}", child.name)));
         found.push(at);
     }

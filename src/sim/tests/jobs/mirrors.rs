@@ -8,11 +8,13 @@ use super::{
     *,
 };
 use crate::{
-    config::Limits,
-    cost::{Spent, Unit},
-    op::{Acl, Identities, Op, Rights, Txn},
-    path::Path,
-    request::SubmitError,
+    base::{
+        config::Limits,
+        cost::{Spent, Unit},
+        op::{Acl, Identities, Op, Rights, Txn},
+        path::Path,
+    },
+    core::request::SubmitError,
     service::Mirror,
     sim::{
         check::mirror::{CheckedMirror, SubtreeStates},

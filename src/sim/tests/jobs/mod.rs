@@ -55,8 +55,8 @@ use testkit::{
 };
 
 use crate::{
+    base::id::NodeId,
     client::{Client, Error},
-    id::NodeId,
     service::{FailurePolicy, JobFailure, Lock, Service, Term},
     sim::{Builder, Cluster, Program, builder::MachineKind},
 };

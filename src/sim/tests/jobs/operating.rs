@@ -9,10 +9,12 @@ use testkit::{length, log::LogCapture};
 
 use super::*;
 use crate::{
+    base::{
+        op::{Acl, Grant, List, Op, Principal, Rights},
+        path::Path,
+    },
     client::LeaseState,
-    op::{Acl, Grant, List, Op, Principal, Rights},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::{
         FailurePolicy, Schedule,
         operating::{Eviction, LastFailure, RecentFailure, SessionRecord, evict},
@@ -201,7 +203,7 @@ fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
         let eviction = pair.evict();
         pair.run(true, |jobs| KINDS.iter().all(|kind| !jobs[0].holds(*kind)));
         assert!(pair.fleet.cluster.now() - start < SECOND);
-        let write = crate::op::Txn::new(Op::Exists { path: Path::root() }).guard(fence);
+        let write = crate::base::op::Txn::new(Op::Exists { path: Path::root() }).guard(fence);
         assert!(pair.fleet.wait(pair.jobs[0].service.txn(write)).is_err());
         pair.await_takeover();
         pair.run(true, |_| eviction.is_finished());
@@ -329,7 +331,7 @@ fn a_name_must_fit_into_a_path_and_a_record() {
 }
 
 /// Returns the report of the session that holds `term`, if that has been written.
-fn report(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::op::Stat)> {
+fn report(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::base::op::Stat)> {
     let client = fleet.client(2);
     let claim = fleet.wait(client.exists(&term.fence().path, Consistency::Linearizable));
     let session = claim.unwrap().unwrap().owner.unwrap().session();
@@ -543,7 +545,7 @@ fn an_eviction_spares_a_successor_and_the_placeholders_of_another() {
 #[test]
 fn a_queue_is_never_seen_without_the_claim_and_its_placeholder() {
     let mut pair = Pair::new(Fleet::members());
-    let watch = pair.fleet.client(2).watch(crate::op::Filter::Subtree(path("/lock")), None);
+    let watch = pair.fleet.client(2).watch(crate::base::op::Filter::Subtree(path("/lock")), None);
     let mut watcher = pair.fleet.wait(watch).unwrap();
     let _eviction = pair.evict();
     let changes = pair.fleet.wait(async move { watcher.next().await }).unwrap().unwrap();

@@ -12,7 +12,7 @@ use testkit::log::LogCapture;
 
 use super::{operating::TTL, *};
 use crate::{
-    op::{Acl, Grant, Principal, Quota, Rights},
+    base::op::{Acl, Grant, Principal, Quota, Rights},
     service::{
         FailureCause, Schedule, ScheduleControl, ScheduleEntry,
         ScheduleOutcome::{self, Done, GivenUp, Missed, Paused, Unknown},

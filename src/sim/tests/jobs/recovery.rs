@@ -7,9 +7,11 @@ use testkit::log::LogCapture;
 
 use super::*;
 use crate::{
-    config::Limits,
-    op::{Acl, Filter, Grant, List, Principal, Quota, Rights},
-    path::Path,
+    base::{
+        config::Limits,
+        op::{Acl, Filter, Grant, List, Principal, Quota, Rights},
+        path::Path,
+    },
     service::{FailureCause, Partitioning, Schedule},
 };
 

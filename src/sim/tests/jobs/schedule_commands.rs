@@ -13,7 +13,7 @@ use super::{
     *,
 };
 use crate::{
-    op::{Acl, Grant, Op, Principal, Rights},
+    base::op::{Acl, Grant, Op, Principal, Rights},
     service::{
         Schedule,
         operating::{RESUME, Run, RunOutcome},
@@ -201,7 +201,7 @@ fn each_member_knows_why_it_has_lost_its_leader() {
         let first = |node: &NodeId| fleet.cluster.node(*node)?.status().elections.first().cloned();
         fleet.nodes.iter().filter_map(first).collect::<Vec<_>>()
     };
-    let labels = |elections: &[crate::node::Election]| {
+    let labels = |elections: &[crate::core::node::Election]| {
         elections.iter().map(|election| election.cause.clone()).collect::<Vec<_>>()
     };
     assert_eq!(causes(|_| {}), []);

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    op::{OpError, Rights},
+    base::op::{OpError, Rights},
     service::ScheduleOutcome::{Done, GivenUp, Missed, Paused, Unknown},
 };
 

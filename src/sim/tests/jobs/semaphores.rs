@@ -7,11 +7,12 @@
 
 use super::{fixtures::*, operating::path, thresholds::hold, *};
 use crate::{
-    config::Limits,
-    op::{CreateMode, Identities, Op, OpError, Rights, Txn},
-    path::Path,
-    recipes::Layout,
-    request::Consistency,
+    base::{
+        config::Limits,
+        op::{CreateMode, Identities, Op, OpError, Rights, Txn},
+        path::Path,
+    },
+    core::{recipes::Layout, request::Consistency},
 };
 
 /// The semaphore `/slots`, whose only permit is held.

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
+    base::id::Zxid,
     client::LeaseState,
-    id::Zxid,
     service::{FailureCause, Schedule},
 };
 

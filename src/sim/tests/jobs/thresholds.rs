@@ -6,8 +6,8 @@ use std::{future::ready, time::SystemTime};
 
 use super::*;
 use crate::{
-    op::{Acl, Grant, Op, Principal, Rights},
-    request::RequestError,
+    base::op::{Acl, Grant, Op, Principal, Rights},
+    core::request::RequestError,
     service::{Lock, Partitioning, Schedule},
 };
 
@@ -341,7 +341,7 @@ fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
             if is_hidden {
                 let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]);
                 let hide = Op::SetAcl { path: path.clone(), acl: acl.unwrap(), version: None };
-                let both = crate::op::Txn::all([hide, Op::Delete { path, version: None }]);
+                let both = crate::base::op::Txn::all([hide, Op::Delete { path, version: None }]);
                 fleet.wait(first.txn(both)).unwrap();
             }
             drop(holder);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{fixtures::step, *};
-use crate::{request::RequestError, service::HeldLock};
+use crate::{core::request::RequestError, service::HeldLock};
 
 /// Returns a member whose writes take about 50 ms, and the guard of its write lock `/lock`.
 fn held_on_a_slow_disk() -> (Fleet, Service, HeldLock) {

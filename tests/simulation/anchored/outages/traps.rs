@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{OUTAGE, Outage};
 use crate::{
-    consensus::Commit,
+    core::consensus::Commit,
     member::{RescueError, anchor::Record},
     sim::{
         anchored::{

@@ -4,9 +4,9 @@
 
 use super::{BOUND, long_wait, seconds, short_wait};
 use crate::{
-    config::RecoveryWait,
+    base::config::RecoveryWait,
+    core::node::Waiting,
     member::anchor::{State, VOTERS},
-    node::Waiting,
     sim::{
         anchored::{Deployment, PRODUCTION, STAGING, ensure},
         runner::Runner as _,

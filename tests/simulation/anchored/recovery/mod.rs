@@ -16,8 +16,7 @@ use std::time::Duration;
 
 use super::{Conditions, Deployment, PRODUCTION, ensure, scenarios::Script};
 use crate::{
-    config::RecoveryWait,
-    id::Lineage,
+    base::{config::RecoveryWait, id::Lineage},
     sim::{Faults, runner::Runner as _},
 };
 
@@ -106,7 +105,7 @@ impl Deployment {
     pub(super) fn expect_recovery(&mut self, bound: Duration) -> Result<(), String> {
         let zxid = self.anchor().record().ok_or("there is no record")?.zxid;
         // Only a founding makes zxids jump this far.
-        self.expect_token_above(zxid + crate::namespace::RESTORE_JUMP, bound)
+        self.expect_token_above(zxid + crate::core::namespace::RESTORE_JUMP, bound)
     }
 
     /// Checks that the lock is granted again within `bound`.

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::{
+    base::id::Secret,
     client::{Client, GatewayEvent},
-    id::Secret,
     service::{Schedule, Service, Term},
     sim::{clients::ClientKind, sleep},
     zookeeper::{ConnectRequest, Connection, ConnectionOptions, Request, Watches},
@@ -114,7 +114,7 @@ fn data_that_returns_counts_until_an_empty_tree_may_have_served() {
 
 #[test]
 fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
-    use crate::{
+    use crate::core::{
         consensus::Commit,
         node::{PermitNeeds, PermitRequest, Waiting},
     };

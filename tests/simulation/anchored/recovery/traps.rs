@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{BOUND, long_wait, seconds, short_wait};
 use crate::{
-    config::RecoveryWait,
-    consensus::Commit,
+    base::config::RecoveryWait,
+    core::consensus::Commit,
     member::anchor::{Record, State},
     sim::{
         Faults,
@@ -89,7 +89,7 @@ impl Deployment {
         let client = self.cluster.client(self.cluster.machines[2].id).ok_or("pod 2 is down")?;
         self.anchor().unreachable_from.extend([0, 1]);
         let _transfer =
-            client.with_identities(crate::op::Identities::superuser()).transfer_leader(id);
+            client.with_identities(crate::base::op::Identities::superuser()).transfer_leader(id);
         self.wait_until("the leader applies the setting", |world| {
             world.status(2).is_some_and(|status| status.recovery.is_some())
         })?;

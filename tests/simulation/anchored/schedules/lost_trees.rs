@@ -7,7 +7,10 @@ use super::{
     ScheduleOutcome::{Missed, Unknown},
     *,
 };
-use crate::{config::StoredPosition, path::Path, sim::clients::ClientKind};
+use crate::{
+    base::{config::StoredPosition, path::Path},
+    sim::clients::ClientKind,
+};
 
 /// Returns the results of a schedule that has run `runs`, and has reported `unknown` as `Unknown`.
 fn results(runs: &[u64], unknown: &[u64]) -> Results {

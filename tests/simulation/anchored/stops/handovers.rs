@@ -101,7 +101,7 @@ impl Deployment {
     }
 
     /// Returns whether the `leader` counts the member of `pod` as caught up.
-    fn is_synced(&self, leader: &crate::node::Status, pod: usize) -> bool {
+    fn is_synced(&self, leader: &crate::core::node::Status, pod: usize) -> bool {
         self.status(pod).is_some_and(|status| leader.synced.contains(&status.id))
     }
 }

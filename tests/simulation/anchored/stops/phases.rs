@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use super::{Conditions, Deployment, PRODUCTION, seconds};
 use crate::{
+    base::{op::Op, path::Path},
     member::anchor::{Patience, State},
-    op::Op,
-    path::Path,
     sim::{anchored::ensure, runner::Runner as _},
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Conditions, Deployment, PRODUCTION, seconds};
 use crate::{
-    config::RecoveryWait,
+    base::config::RecoveryWait,
     member::anchor::State,
     sim::{
         anchored::{ensure, recovery::long_wait, scenarios::Script},

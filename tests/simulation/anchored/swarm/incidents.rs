@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Options, Setup, Steps, pick};
 use crate::{
-    config::ANCHORED_TTL_MAX,
+    base::config::ANCHORED_TTL_MAX,
     member::anchor::PROBATION,
     sim::{
         anchored::{

@@ -16,7 +16,7 @@ use super::{
     scenarios::background_faults,
 };
 use crate::{
-    release::Release,
+    base::release::Release,
     sim::{Faults, Rng, runner::Runner as _},
 };
 

@@ -24,7 +24,7 @@ use crate::{
         machine,
         runner::Runner as _,
     },
-    wal::Keep,
+    storage::wal::Keep,
 };
 
 /// A storm in progress.

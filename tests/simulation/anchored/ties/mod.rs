@@ -12,10 +12,8 @@ use std::{cell::RefCell, future::pending, mem, rc::Rc, time::Duration};
 
 use super::{Conditions, Deployment, PRODUCTION, ensure, recovery::seconds};
 use crate::{
+    base::{config::RecoveryWait, op::Op, path::Path},
     client::{Completion, Written},
-    config::RecoveryWait,
-    op::Op,
-    path::Path,
     service::{Service, Term},
     sim::{Faults, runner::Runner as _},
 };

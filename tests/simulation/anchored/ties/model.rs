@@ -18,12 +18,15 @@ use bytes::Bytes;
 use slog::Logger;
 
 use crate::{
-    consensus::{
-        Consensus, MembershipChange, OfferId, Options, Process, RaftRole, RaftWrite, RestoredLog,
+    base::id::NodeId,
+    core::{
+        consensus::{
+            Consensus, MembershipChange, OfferId, Options, Process, RaftRole, RaftWrite,
+            RestoredLog,
+        },
+        wire::{EntryKind, HardState, LogEntry, RaftMessage, SnapshotMeta},
     },
-    id::NodeId,
     sim::{Rng, anchored::ensure},
-    wire::{EntryKind, HardState, LogEntry, RaftMessage, SnapshotMeta},
 };
 
 /// Four members, a network, and the offer in a record.

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use super::{BOUND, LARGE_WRITE_BYTES, Loss};
 use crate::{
-    consensus::OfferId,
+    base::op::Identities,
+    core::consensus::OfferId,
     member::{
         anchor::{Patience, State},
         readiness,
     },
-    op::Identities,
     sim::{
         anchored::{
             Deployment, PRODUCTION, ensure, recovery::seconds, register::Latency, scenarios::Script,

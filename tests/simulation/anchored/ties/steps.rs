@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{LARGE_WRITE_BYTES, Loss};
 use crate::{
-    consensus::OfferId,
+    core::consensus::OfferId,
     sim::{
         Faults,
         anchored::{Conditions, Deployment, PRODUCTION, STEP, ensure, recovery::seconds},

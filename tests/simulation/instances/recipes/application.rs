@@ -21,12 +21,14 @@ use futures_util::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Op, Txn},
+        path::Path,
+    },
     client::{Client, Error, LeaseState},
-    id::Zxid,
-    op::{Op, Txn},
-    path::Path,
     service::{Schedule, Service, Term},
-    task::Until,
+    sys::task::Until,
 };
 
 /// The calls of one process. They are polled only after a wake-up.

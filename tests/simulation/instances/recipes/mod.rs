@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use self::application::{Application, Observed, PAUSE, Settings};
 use super::World;
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{self, Instance},
 };
 

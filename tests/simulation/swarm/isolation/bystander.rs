@@ -11,8 +11,8 @@ use futures_util::future::{join, join_all};
 
 use super::{Bystander, Scenario, Shared, jobs::Job};
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
     service::{Service, Term},
     sim::{sleep, swarm::zookeeper::crowd::Crowd},
 };

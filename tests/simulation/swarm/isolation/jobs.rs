@@ -10,8 +10,8 @@ use futures_util::future::join;
 
 use super::{Phase, Shared};
 use crate::{
+    base::id::{NodeId, Zxid},
     client::Client,
-    id::{NodeId, Zxid},
     service::{
         Service, Term,
         operating::{Eviction, evict},
@@ -187,7 +187,7 @@ pub(super) async fn operator(client: Client, machine: NodeId, delay: Duration, s
     };
     // An eviction waits until a lease of the given TTL has run out. A session with a fast takeover
     // starts with the shortest regular TTL, so that is the longest lease that it can have had.
-    let first_ttl = crate::config::Limits::default().session_ttl_min;
+    let first_ttl = crate::base::config::Limits::default().session_ttl_min;
     join(evict_all(false, Service::TTL), evict_all(true, first_ttl)).await;
 }
 

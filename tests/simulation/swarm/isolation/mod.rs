@@ -27,9 +27,8 @@ use self::{
 };
 use super::zookeeper::crowd::Crowd;
 use crate::{
+    base::{config::ConfigBuilder, id::NodeId},
     client::Client,
-    config::ConfigBuilder,
-    id::NodeId,
     service::Service,
     sim::{
         Application, Cluster, Instance, Plan, Program, Rng, Violation,

@@ -12,10 +12,12 @@ use futures_util::future::try_join_all;
 
 use super::Way;
 use crate::{
+    base::{
+        op::{Children, CreateMode, Filter, List, Op, Txn},
+        path::Path,
+    },
     client::{Client, Completion, Error, Session},
-    op::{Children, CreateMode, Filter, List, Op, Txn},
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::Service,
     sim::{sleep, swarm::zookeeper::crowd::Crowd},
 };

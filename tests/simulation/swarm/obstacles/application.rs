@@ -20,8 +20,8 @@ use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record};
 
 use super::Scenario;
 use crate::{
+    base::id::NodeId,
     client::{Client, Error},
-    id::NodeId,
     service::{FailurePolicy, Schedule, Service, Term},
     sim::{
         check::{Claim, Holders},

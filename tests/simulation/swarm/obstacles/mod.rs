@@ -16,10 +16,8 @@ use std::{sync::Arc, time::Duration};
 
 use self::{application::Shared, observer::Observer, tenant::Tenant};
 use crate::{
+    base::{config::ConfigBuilder, id::NodeId, op::Quota},
     client::{Completion, Error},
-    config::ConfigBuilder,
-    id::NodeId,
-    op::Quota,
     service::Service,
     sim::{Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clients::ClientKind},
 };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{client::Completion, op::OpError, service::Service};
+use crate::{base::op::OpError, client::Completion, service::Service};
 
 pub(super) struct Tenant {
     service: Service,

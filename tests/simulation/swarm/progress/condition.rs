@@ -5,8 +5,8 @@
 
 use super::bounds::Failure;
 use crate::{
-    id::NodeId,
-    node::Status,
+    base::id::NodeId,
+    core::node::Status,
     sim::{Cluster, machine::Machine},
 };
 

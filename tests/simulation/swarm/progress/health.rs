@@ -12,8 +12,8 @@ use super::{
     condition::{Condition, conditions},
 };
 use crate::{
-    id::NodeId,
-    node::Waiting,
+    base::id::NodeId,
+    core::node::Waiting,
     sim::{Cluster, clients::ClientKind, machine::Machine},
 };
 

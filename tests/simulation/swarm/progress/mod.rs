@@ -23,7 +23,7 @@ use self::{
 };
 use super::Coverage;
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Application, Cluster},
 };
 

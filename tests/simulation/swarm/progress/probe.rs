@@ -16,10 +16,9 @@ use std::{
 
 use super::bounds::Bounds;
 use crate::{
+    base::{op::CreateMode, path::Path},
     client::{Client, Error, LeaseState, Session},
-    op::CreateMode,
-    path::Path,
-    request::Consistency,
+    core::request::Consistency,
     service::Service,
     sim::{Application, Instance, Program, Rng, sleep},
 };

@@ -73,7 +73,7 @@ fn a_worker_is_excused_only_while_it_sends_a_large_value_in_small_messages() {
     let began = cluster.now();
     let process = cluster.machines[0].process().expect("it runs");
     let client = process.outside.as_ref().expect("a worker").client();
-    let write = client.set(&crate::path::Path::root(), vec![7; 30_000], None);
+    let write = client.set(&crate::base::path::Path::root(), vec![7; 30_000], None);
     cluster.run_for(6 * SECOND).unwrap_or_else(|violation| panic!("{violation}"));
 
     assert!(write.wait().is_ok());
@@ -137,7 +137,7 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
         // Twenty writes of 20 kB per second, for 20 s. Each takes many datagrams, and 1% are lost.
         for node in nodes.iter().cycle().take(400) {
             let client = cluster.client(*node).expect("it runs");
-            writes.push(client.set(&crate::path::Path::root(), vec![7; 20_000], None));
+            writes.push(client.set(&crate::base::path::Path::root(), vec![7; 20_000], None));
             cluster.run_for(SECOND / 20).unwrap_or_else(|violation| panic!("{violation}"));
         }
         cluster.run_for(2 * SECOND).unwrap_or_else(|violation| panic!("{violation}"));

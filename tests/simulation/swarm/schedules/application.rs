@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use super::{INTERVAL_MS, Kind, SECOND, Scenario};
 use crate::{
+    base::id::NodeId,
     client::{Client, Error},
-    id::NodeId,
     service::{
         FailureCause, FailurePolicy, Schedule, ScheduleEntry, Service, Term,
         operating::drain_marker,

@@ -15,7 +15,7 @@ use super::{
     application::{Report, unix_ms},
 };
 use crate::{
-    namespace::View,
+    core::namespace::View,
     service::{
         ScheduleEntry, ScheduleOutcome,
         operating::{SchedulePaths, outcome_name, schedule_entries},

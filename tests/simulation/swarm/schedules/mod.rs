@@ -21,7 +21,7 @@ use self::{
     ledger::{Ledger, Position},
 };
 use crate::{
-    id::{NodeId, Zxid},
+    base::id::{NodeId, Zxid},
     sim::{Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clock::WALL_MS},
 };
 

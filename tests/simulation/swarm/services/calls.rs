@@ -13,7 +13,7 @@ use super::{
     history::{History, Version},
     log::{Call, CallId, Expect, Log, ProcessId, Request, ServiceLog, is_not_empty},
 };
-use crate::{id::Zxid, op::EventKind, path::Path};
+use crate::base::{id::Zxid, op::EventKind, path::Path};
 
 /// The earliest position at which each write can have been applied, by call.
 pub(super) struct Positions(Vec<Option<usize>>);
@@ -278,7 +278,7 @@ mod tests {
         super::{Options, Recipes},
         *,
     };
-    use crate::{
+    use crate::base::{
         id::{LeaseId, NodeId},
         op::{Content, Event, Stat},
     };

@@ -22,8 +22,8 @@ use super::{
     log::{CallId, Log},
 };
 use crate::{
+    base::path::Path,
     client::Completion,
-    path::Path,
     service::{Followed, Service},
 };
 

@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use super::ROOT;
 use crate::{
-    id::Zxid,
-    op::{Detail, Event},
-    path::Path,
+    base::{
+        id::Zxid,
+        op::{Detail, Event},
+        path::Path,
+    },
     sim::{Cluster, machine::Machine},
 };
 
@@ -183,7 +185,7 @@ impl fmt::Display for Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::CreateMode;
+    use crate::base::op::CreateMode;
 
     const SECOND: Duration = Duration::from_secs(1);
 

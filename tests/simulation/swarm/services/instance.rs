@@ -28,10 +28,8 @@ use super::{
     tasks::{Schedule, Tasks},
 };
 use crate::{
+    base::{id::NodeId, op::ChildRange, path::Path},
     client::{Client, Error, LeaseState},
-    id::NodeId,
-    op::ChildRange,
-    path::Path,
     service::{Service, Term},
     sim::{Instance, Rng},
 };

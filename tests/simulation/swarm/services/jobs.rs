@@ -17,11 +17,11 @@ use bytes::Bytes;
 
 use super::log::{CallId, Log, ProcessId, ServiceId};
 use crate::{
+    base::path::Path,
     client::{Client, Error, LeaseState},
-    path::Path,
     service::{Service, Term},
     sim::check::{Claim, Holders},
-    task::Until,
+    sys::task::Until,
 };
 
 /// The jobs of all processes.

@@ -16,11 +16,13 @@ use super::{
     recipes::Model,
 };
 use crate::{
+    base::{
+        id::{NodeId, Zxid},
+        op::OpError,
+        path::Path,
+    },
     client::Error,
-    id::{NodeId, Zxid},
-    op::OpError,
-    path::Path,
-    request::SubmitError,
+    core::request::SubmitError,
 };
 
 pub(super) struct Log {

@@ -45,8 +45,8 @@ use std::{
 pub(in crate::sim) use self::recipes::Recipes;
 use self::{instance::ServiceUser, log::Log};
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
     service::Service,
     sim::{Application, Cluster, Instance, Rng},
 };

@@ -12,11 +12,13 @@ use std::{
 
 use super::Worker;
 use crate::{
+    base::{
+        id::Secret,
+        op::{Filter, Op},
+        path::Path,
+    },
     client::{Completion, Error, Session, SessionKey},
-    id::Secret,
-    op::{Filter, Op},
-    path::Path,
-    request::{Detach, RequestError, Unknown},
+    core::request::{Detach, RequestError, Unknown},
     sim::{
         Instance,
         swarm::{journal::Journal, queue::Queue},

@@ -9,8 +9,8 @@ use std::{future::poll_fn, task::Poll, time::Duration};
 
 use super::{Purpose, link::Link};
 use crate::{
+    base::id::NodeId,
     client::Client,
-    id::NodeId,
     sim::clients::Sockets,
     zookeeper::{Request, SetDataRequest, WatchRequest, WatchedRequest},
 };

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{EPHEMERAL_SEQUENTIAL, Purpose, create, link::Link};
 use crate::{
-    id::Zxid,
+    base::id::Zxid,
     sim::{Instance, swarm::journal::Journal},
     zookeeper::{
         ErrorCode, PartResponse, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,

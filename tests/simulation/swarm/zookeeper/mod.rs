@@ -20,7 +20,7 @@ use self::{
 };
 use super::journal::Journal;
 use crate::{
-    id::NodeId,
+    base::id::NodeId,
     sim::{Application, Instance, clients::Sockets},
     zookeeper::{
         AclEntry, CreateRequest, ErrorCode, Id, OpCode, PathRecord, ReplyHeader, Request, Response,

@@ -12,12 +12,14 @@ use super::{
     runs::Occasion,
 };
 use crate::{
+    base::{
+        id::Zxid,
+        mutant::Mutant,
+        op::{Op, OpError, Stat, Txn},
+        path::Path,
+    },
     client::Error,
-    id::Zxid,
-    mutant::Mutant,
-    namespace::may_have_been_restored,
-    op::{Op, OpError, Stat, Txn},
-    path::Path,
+    core::namespace::may_have_been_restored,
     service::{
         Followed, Term,
         hidden::{IDLE_CHECK_INTERVAL, poll_hidden_changes},

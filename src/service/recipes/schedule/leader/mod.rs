@@ -54,15 +54,11 @@ use super::{
     system_time,
 };
 use crate::{
+    base::{collections::SmallMap, id::Zxid, mutant::Mutant, op::Txn, path::Path},
     client::Error,
-    collections::SmallMap,
-    id::Zxid,
-    mutant::Mutant,
-    namespace::may_have_been_restored,
-    op::Txn,
-    path::Path,
+    core::namespace::may_have_been_restored,
     service::{Term, job::JobGuard, meter::Metric, operating::Run, recipes::definition::conflict},
-    task::Until,
+    sys::task::Until,
 };
 
 /// The state of one leadership. It is dropped when the instance resigns or loses its claim.

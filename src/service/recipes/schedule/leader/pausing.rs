@@ -7,9 +7,11 @@ use slog::info;
 
 use super::{Leader, SchedulePauses, Scheduler, put};
 use crate::{
+    base::{
+        id::Zxid,
+        op::{Op, OpError, Stat, Txn},
+    },
     client::Error,
-    id::Zxid,
-    op::{Op, OpError, Stat, Txn},
     service::{operating::RESUME, writes::unchanged},
 };
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{ANSWER_MAX, AttemptCount, Leader, RunAttempt, Scheduler, end_of_last_attempt, put};
 use crate::{
+    base::op::{Op, Txn},
     client::Error,
-    op::{Op, Txn},
     service::{Term, operating::Run, writes::WriteOrigin},
 };
 

@@ -9,9 +9,11 @@ use super::{
     Leader, RunAttempt, ScheduleOutcome, Scheduler, is_outdated, retries::Refund, system_time,
 };
 use crate::{
+    base::{
+        mutant::Mutant,
+        op::{Check, Field, Guard, Relation},
+    },
     client::Error,
-    mutant::Mutant,
-    op::{Check, Field, Guard, Relation},
     service::{FailureCause, Term, failure::TermFailure, meter::Metric},
 };
 

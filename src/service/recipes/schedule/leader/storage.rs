@@ -11,11 +11,13 @@ use slog::warn;
 
 use super::{AttemptCount, Leader, Outcomes, Scheduler, encode_time, is_outdated, put};
 use crate::{
+    base::{
+        op::{Check, Guard, Op, Outcome, Relation, Stat, Txn},
+        path::Path,
+    },
     client::Error,
-    op::{Check, Guard, Op, Outcome, Relation, Stat, Txn},
-    path::Path,
     service::{operating::SchedulePaths, writes::unchanged},
-    task::Until,
+    sys::task::Until,
 };
 
 impl Leader<'_> {

@@ -7,10 +7,12 @@ use slog::info;
 
 use super::{Inheritance, Leader, Run, Scheduler};
 use crate::{
+    base::{
+        op::{Stat, reserved},
+        path::Path,
+        time::Downtime,
+    },
     client::Error,
-    op::{Stat, reserved},
-    path::Path,
-    time::Downtime,
 };
 
 /// The findings of a new leader that it can act on only when it knows the time.

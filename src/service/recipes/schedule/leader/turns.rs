@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{ANSWER_MAX, Leader, Scheduler, as_millis, clock};
 use crate::{
+    base::op::Txn,
     client::Error,
-    op::Txn,
     service::{RETRY_DELAY, recipes::schedule::candidates::NO_DUE_TIME},
-    task::Until,
+    sys::task::Until,
 };
 
 impl Leader<'_> {

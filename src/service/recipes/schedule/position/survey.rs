@@ -7,12 +7,8 @@ use bytes::Bytes;
 
 use super::{Commands, SchedulePosition};
 use crate::{
-    collections,
-    config::StoredPosition,
-    id::Zxid,
-    namespace::{View, may_have_been_restored},
-    op::Stat,
-    path::Path,
+    base::{collections, config::StoredPosition, id::Zxid, op::Stat, path::Path},
+    core::namespace::{View, may_have_been_restored},
     service::{
         ScheduleOutcome,
         operating::{Run, SchedulePaths},

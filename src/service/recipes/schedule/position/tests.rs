@@ -7,10 +7,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::*;
 use crate::{
-    config::AnchoredStart,
+    base::{
+        config::AnchoredStart,
+        id::{Lineage, Zxid},
+        op::Stat,
+    },
     driver::tests::Testbed,
-    id::{Lineage, Zxid},
-    op::Stat,
     service::{
         Schedule, Service,
         recipes::schedule::encode_time,

@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use super::{LEAP_MS, Notes, Schedule, ScheduleOutcome, ScheduleProgress, UPCOMING_MAX};
-use crate::op::Stat;
+use crate::base::op::Stat;
 
 impl ScheduleProgress {
     /// Makes `schedule` apply. If the progress has the times of another one, those that are due at

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use super::*;
 use crate::{
+    base::op::{Acl, Grant, Identities, List, Op, Principal, Quota, Rights, Txn},
     client::{Completion, Written},
-    namespace::View,
-    op::{Acl, Grant, Identities, List, Op, Principal, Quota, Rights, Txn},
+    core::namespace::View,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! An instance with one call, whose job runs until the test ends it.
 
 use super::*;
-use crate::task::{Notify, Until};
+use crate::sys::task::{Notify, Until};
 
 pub(super) struct Instance {
     pub(super) service: Service,

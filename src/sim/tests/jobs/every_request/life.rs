@@ -14,8 +14,8 @@ use super::{
     *,
 };
 use crate::{
+    base::config::Limits,
     client::{Completion, state::test_hooks::RequestCounts},
-    config::Limits,
     service::operating::{drain_marker, evict},
     sim::{clients::Outside, machine::Machine},
 };

@@ -20,8 +20,7 @@ use testkit::length;
 use self::{fault::Fault, instance::Job, life::Life};
 use super::*;
 use crate::{
-    id::Zxid,
-    path::Path,
+    base::{id::Zxid, path::Path},
     service::{Schedule, operating::Eviction},
 };
 

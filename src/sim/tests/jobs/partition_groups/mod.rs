@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::{operating::TTL, outcomes::Scene, *};
 use crate::{
-    op::{OpError, Rights},
+    base::op::{OpError, Rights},
     service::{Group, Partitioning},
 };
 

@@ -23,7 +23,7 @@ use super::{
     *,
 };
 use crate::{
-    op::{OpError, Rights},
+    base::op::{OpError, Rights},
     service::{
         Schedule,
         ScheduleOutcome::{Done, GivenUp, Missed, Paused},

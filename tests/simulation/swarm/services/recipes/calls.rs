@@ -20,9 +20,9 @@ use super::{
     model::{BARRIER_SIZE, Holder, Model, PARTITIONS, Resource},
 };
 use crate::{
+    base::id::NodeId,
     client::Error,
-    id::NodeId,
-    recipes::Layout,
+    core::recipes::Layout,
     service::{
         FailureCause, FailurePolicy, Ids, JobFailure, Lock, Partitioning, Schedule,
         ScheduleOutcome, Service, Term,

@@ -38,8 +38,8 @@ use super::{
     tasks::{Schedule, Tasks},
 };
 use crate::{
+    base::id::NodeId,
     client::Error,
-    id::NodeId,
     service::{Ids, Service},
     sim::{Instance, Rng},
 };

@@ -10,9 +10,9 @@ use std::{
 };
 
 use crate::{
+    base::id::NodeId,
     client::{Client, LeaseState},
-    id::NodeId,
-    recipes::Layout,
+    core::recipes::Layout,
     service::Term,
     sim::{
         check::{Claim, Holders},

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     client::Error,
-    request::Consistency,
+    core::request::Consistency,
     service::{
         Schedule,
         operating::{Eviction, drain_marker, evict, ttl_to_await},
@@ -59,7 +59,7 @@ impl Call {
         // A job may have several semaphore permits, and the command line takes all of them.
         if matches!(resource, Resource::Semaphore(_)) {
             let parent = path.parent().expect("a claim has a parent");
-            let list = crate::op::List::of(parent.clone()).with_stat();
+            let list = crate::base::op::List::of(parent.clone()).with_stat();
             let permits = client.list(list, Consistency::Linearizable).await?.children;
             let of_owner = permits.iter().filter_map(|permit| {
                 let stat = permit.stat.filter(|stat| stat.owner == Some(owner))?;

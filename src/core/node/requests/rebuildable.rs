@@ -1,0 +1,40 @@
+//! The refusal of writes that a cluster with an anchor could lose (docs/design/anchor.md, "What may
+//! be stored").
+
+use crate::{
+    base::{
+        op::{Persistence, Txn},
+        release::Release,
+    },
+    core::{node::Node, request::SubmitError},
+};
+
+impl Node {
+    /// Refuses a transaction that stores something outside the rebuildable subtrees.
+    ///
+    /// This member's tree may not show yet which kind of znode a set will find. The transaction
+    /// that is returned then has the state machine check that.
+    pub(super) fn confine_to_rebuildable(&self, mut txn: Txn) -> Result<Txn, SubmitError> {
+        let (Some(subtrees), true) = (&self.config.rebuildable, txn.is_of_application()) else {
+            return Ok(txn);
+        };
+        let is_listed = |path: &str| subtrees.iter().any(|root| root.contains_str(path));
+        let is_for_zookeeper = txn.is_for_zookeeper();
+        for step in txn.steps_mut() {
+            match step.op.persistence(is_for_zookeeper) {
+                Persistence::None => {}
+                Persistence::At(path) | Persistence::UnlessEphemeral(path) if is_listed(path) => {}
+                Persistence::UnlessEphemeral(path)
+                    if self.namespace.is_ephemeral(path) != Some(false) =>
+                {
+                    // A member of 0.9 would ignore the flag, and so apply what the others refuse.
+                    step.needs_ephemeral = self.namespace.release() >= Release::V0_10;
+                }
+                Persistence::At(path) | Persistence::UnlessEphemeral(path) => {
+                    return Err(SubmitError::NotRebuildable { path: path.to_owned() });
+                }
+            }
+        }
+        Ok(txn)
+    }
+}

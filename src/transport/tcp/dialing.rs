@@ -1,0 +1,224 @@
+//! The handshake of an outgoing connection, and the ways in which such a connection fails
+//! (docs/design/frames.md, "Over TCP").
+
+use std::{
+    io::{self, Read, Write},
+    time::Duration,
+};
+
+use thiserror::Error;
+
+use super::{
+    hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
+    noise::{self, ANSWER_BYTES, Offered, Prologue},
+    options::TcpOptions,
+    plain_proof::{self, HMAC_BYTES, Transcript},
+    secret::CHALLENGE_BYTES,
+};
+use crate::{base::id::NodeId, sys::net::Stream};
+
+/// A handshake whose hello was sent. It times out at `until`.
+#[derive(Debug)]
+pub(crate) struct OutboundHandshake {
+    pub(crate) stream: Stream,
+    pub(crate) until: Duration,
+    /// The hello as it was sent. The proof of the secret covers these bytes.
+    hello: [u8; HELLO_BYTES],
+    /// Set once the peer's challenge is answered.
+    sent_proof: Option<SentProof>,
+    /// The bytes of the peer's current message that have arrived so far.
+    received: Vec<u8>,
+}
+
+/// The state with which the responder's own proof is checked.
+#[derive(Debug)]
+enum SentProof {
+    Noise(Box<Offered>),
+    Plain(Transcript),
+}
+
+impl OutboundHandshake {
+    /// Sends the hello on an established connection. TLS is started first if there are
+    /// certificates, unless `omits_tls` is set to reach a peer that may have no certificates yet.
+    pub(crate) fn new(
+        mut stream: Stream,
+        hello: &Hello,
+        options: &TcpOptions,
+        omits_tls: bool,
+        now: Duration,
+    ) -> Result<Self, DialFault> {
+        stream.set_nodelay();
+        #[cfg(feature = "tls-no-provider")]
+        if !omits_tls {
+            if let Some(certificates) = &options.certificates {
+                stream.secure(certificates.connect()?);
+            }
+        }
+        #[cfg(not(feature = "tls-no-provider"))]
+        let _ = omits_tls;
+        let hello = hello.encode();
+        // This cannot block, because the send buffer of a new socket has room for the hello.
+        stream.write_all(&hello).map_err(|error| DialFault::before_response(error, options))?;
+
+        // With `TcpOptions::streams`, `stream` is one of a pair of local sockets. The application
+        // may still be dialing the peer, so the timeout includes the time for that.
+        let dialing =
+            if options.streams.is_some() { options.connect_timeout } else { Duration::ZERO };
+        let until = now.saturating_add(options.handshake_timeout + dialing);
+        Ok(Self { stream, until, hello, sent_proof: None, received: Vec::new() })
+    }
+
+    /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
+    /// welcome. Returns `None` until the welcome has arrived in full.
+    ///
+    /// If the peer refuses the hello because the hello is addressed to another member, the peer's
+    /// own id is stored in `other_member`.
+    pub(crate) fn advance(
+        &mut self,
+        options: &TcpOptions,
+        other_member: &mut Option<NodeId>,
+    ) -> Result<Option<Welcome>, DialFault> {
+        let Self { stream, received, .. } = self;
+        // The first four bytes tell a challenge from a welcome.
+        match fill(stream, received, noise::CHALLENGE_MAGIC.len()) {
+            Ok(false) => return Ok(None),
+            Ok(true) => {}
+            Err(error) if received.is_empty() => {
+                return Err(DialFault::before_response(error, options));
+            }
+            Err(error) => return Err(error.into()),
+        }
+
+        // A peer that requires a secret sends a challenge before its welcome.
+        let is_noise = received.starts_with(noise::CHALLENGE_MAGIC);
+        let is_challenge = is_noise || received.starts_with(plain_proof::CHALLENGE_MAGIC);
+        if self.sent_proof.is_none() && is_challenge {
+            let secret = options.secret.as_ref().ok_or(DialFault::NoSecret)?;
+            if !fill(stream, received, CHALLENGE_BYTES)? {
+                return Ok(None);
+            }
+            if let Some(&challenge) = received.first_chunk() {
+                let hello = self.hello;
+                self.sent_proof = Some(if is_noise {
+                    let (offer, offered) = Prologue { hello, challenge }.offer(secret)?;
+                    stream.write_all(&offer)?;
+                    SentProof::Noise(Box::new(offered))
+                } else {
+                    // This proof covers the hello, which asks for Noise. Only a peer of 0.9 accepts
+                    // it, so nobody can use it to make a later one do without encryption.
+                    let proof = secret.prove(&hello, &challenge)?;
+                    stream.write_all(&proof)?;
+                    SentProof::Plain(Transcript { hello, challenge, proof })
+                });
+            }
+            received.clear();
+        }
+
+        if !fill(stream, received, WELCOME_BYTES)? {
+            return Ok(None);
+        }
+        let welcome = received.first_chunk().ok_or(TcpRefusal::Garbage).and_then(Welcome::decode);
+        let welcome = welcome.map_err(DialFault::InvalidResponse)?;
+        if welcome.verdict == Err(TcpRefusal::OtherReceiver) {
+            *other_member = Some(welcome.from);
+        }
+        welcome.verdict.map_err(DialFault::Refused)?;
+
+        // Authentication is mutual: the bytes after the welcome prove that the peer has the secret
+        // too.
+        let proof_bytes = match self.sent_proof {
+            Some(SentProof::Noise(_)) => ANSWER_BYTES,
+            Some(SentProof::Plain(_)) => HMAC_BYTES,
+            None => 0,
+        };
+        if !fill(stream, received, WELCOME_BYTES + proof_bytes)? {
+            return Ok(None);
+        }
+        let (encoded, proof) = received.split_at(WELCOME_BYTES);
+        let Some(secret) = &options.secret else { return Ok(Some(welcome)) };
+        match self.sent_proof.take() {
+            Some(SentProof::Noise(offered)) => {
+                stream.seal(offered.finish(encoded, proof).ok_or(DialFault::Unproven)?);
+            }
+            Some(SentProof::Plain(sent)) if secret.verify_welcome(&sent, encoded, proof) => {}
+            // The peer sent no challenge, and so has not proven the secret. `accept_unproven`
+            // allows that while a running cluster introduces a secret.
+            None if options.accept_unproven => {}
+            _ => return Err(DialFault::Unproven),
+        }
+        Ok(Some(welcome))
+    }
+}
+
+/// Reads until `bytes` has `length` bytes. Returns `false` if that would block.
+pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> io::Result<bool> {
+    while bytes.len() < length {
+        // The size is arbitrary, because a longer message only takes more reads.
+        let mut part = [0; 64];
+        let room = (length - bytes.len()).min(part.len());
+        match stream.read(&mut part[..room]) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => bytes.extend_from_slice(&part[..count]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
+}
+
+/// The reason for which an outgoing connection could not be established, or has ended.
+#[derive(Debug, Error)]
+pub(crate) enum DialFault {
+    #[error("failed to resolve the address: {0}")]
+    Resolve(#[source] io::Error),
+    #[error("the host name resolved to no addresses")]
+    NoAddress,
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("invalid handshake response: {0}")]
+    InvalidResponse(#[source] TcpRefusal),
+    #[error("the peer refused the connection: {0}")]
+    Refused(#[source] TcpRefusal),
+    #[error("the address belongs to another member, with id {id}")]
+    OtherMember { id: NodeId },
+    #[error("the peer requires a secret, but none is configured")]
+    NoSecret,
+    #[error("the peer did not authenticate with the cluster secret")]
+    Unproven,
+    #[error(
+        "connection closed without a handshake response: check that members listen on this port"
+    )]
+    ClosedBeforeResponse,
+    #[error(
+        "the application closed the stream before the handshake: check that it can dial this \
+         address, and that the peer passes the stream to `Streams::accept`"
+    )]
+    StreamClosed,
+    #[error("the peer stopped responding to liveness probes")]
+    Silent,
+    #[error("the connection was closed because the peer's address changed")]
+    AddressChanged,
+}
+
+impl DialFault {
+    /// Returns whether a process of the same cluster has responded, and authentication has failed.
+    /// That includes `Clear`, the refusal of a connection without TLS.
+    pub(super) fn is_authentication(&self) -> bool {
+        use TcpRefusal::{Clear, Unproven};
+        matches!(self, Self::NoSecret | Self::Unproven | Self::Refused(Unproven | Clear))
+    }
+
+    /// Classifies an error that occurred before the peer had sent anything.
+    fn before_response(error: io::Error, options: &TcpOptions) -> Self {
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        // An application that cannot reach the peer closes its local socket, which can cause any of
+        // these errors.
+        match (error.kind(), &options.streams) {
+            (UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe, Some(_)) => {
+                Self::StreamClosed
+            }
+            (UnexpectedEof, None) => Self::ClosedBeforeResponse,
+            _ => error.into(),
+        }
+    }
+}

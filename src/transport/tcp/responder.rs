@@ -1,0 +1,239 @@
+//! The accepting side of one handshake: TLS, the hello, and the proof of a secret
+//! (docs/design/frames.md, "Over TCP").
+//!
+//! The socket is non-blocking, so each step returns `None` until its message has arrived. A peer is
+//! *unproven* if it has shown no secret or certificate.
+
+use std::io::{self, Write as _};
+
+use super::{
+    dialing::fill,
+    hello::{HELLO_BYTES, Hello, Proof, TcpRefusal, WELCOME_BYTES, Welcome},
+    network::LocalContext,
+    noise::{self, OFFER_BYTES, Prologue},
+    options::TcpOptions,
+    plain_proof::{self, PROOF_BYTES, Transcript},
+    secret::{CHALLENGE_BYTES, ClusterSecret, challenge},
+};
+use crate::sys::net::{Sealed, Stream};
+
+/// The state of an incoming handshake.
+#[derive(Debug, Default)]
+pub(super) struct Responder {
+    /// The bytes of the hello that have arrived so far.
+    hello: Vec<u8>,
+    /// The challenge, once it has been sent.
+    challenge: Option<[u8; CHALLENGE_BYTES]>,
+    /// The bytes of the proof that have arrived so far.
+    proof: Vec<u8>,
+}
+
+/// A handshake that ends with a welcome, if the connection is admitted.
+#[derive(Debug)]
+pub(super) struct Acceptance {
+    /// The welcome, and this side's proof of the secret.
+    reply: Vec<u8>,
+    sealed: Option<Sealed>,
+    /// Whether the initiator has shown the credentials of a member, and no weaker ones.
+    pub(super) has_member_credentials: bool,
+}
+
+impl Acceptance {
+    /// Completes the handshake.
+    pub(super) fn send(self, stream: &mut Stream) -> io::Result<()> {
+        // This cannot block, because the send buffer of a new socket has room for the handshake.
+        stream.write_all(&self.reply)?;
+        if let Some(sealed) = self.sealed {
+            stream.seal(sealed);
+        }
+        Ok(())
+    }
+}
+
+/// The reason for which a handshake is refused.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    pub(super) refusal: TcpRefusal,
+    /// The identity that the initiator claimed, or the TLS error. Empty if there is neither.
+    pub(super) claimed: String,
+    /// The hello, if the refusal was caused by its ids, its secret or a limit.
+    pub(super) hello: Option<Hello>,
+}
+
+impl Responder {
+    /// Reads and checks the hello. Returns `None` until all of it has arrived.
+    pub(super) fn read_hello(
+        &mut self,
+        stream: &mut Stream,
+        local: &LocalContext,
+    ) -> Result<Option<Hello>, Rejection> {
+        #[cfg(feature = "tls-no-provider")]
+        if let Some(certificates) = &local.options.certificates {
+            // TLS and plain text share the port, and the first byte tells them apart.
+            if self.hello.is_empty() && !stream.is_tls() {
+                match stream.first_byte()? {
+                    None => return Ok(None),
+                    Some(TLS_HANDSHAKE) => {
+                        let is_certificate_optional = false;
+                        stream.secure(certificates.certificates().accept(is_certificate_optional)?)
+                    }
+                    // During a migration to TLS, peers without certificates are still accepted.
+                    Some(_) if local.options.accept_unproven => {}
+                    // `Clear` means that the initiator has sent clear text where TLS is required.
+                    Some(_) => return Err(TcpRefusal::Clear.into()),
+                }
+            }
+        }
+        fill(stream, &mut self.hello, HELLO_BYTES)?;
+        let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
+        let hello = Hello::decode(bytes)?;
+        // The hello must be meant for this cluster and this member, unless it is a discovery
+        // request, which has a placeholder as its receiver, or comes from a client.
+        let checked = hello.check(local.cluster, local.id, local.discovery_receiver());
+        checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
+        #[cfg(feature = "tls-no-provider")]
+        if hello.is_member && has_member_certificate(stream, &local.options) == Some(false) {
+            let subject = stream.certificate().and_then(crate::transport::tls::subject).unwrap_or_default();
+            let claimed = format!("{hello}, as {subject}");
+            return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
+        }
+        Ok(Some(hello))
+    }
+
+    /// Challenges the sender of `hello` if a secret is required. Returns `None` until the sender is
+    /// authenticated.
+    pub(super) fn authenticate(
+        &mut self,
+        hello: &Hello,
+        stream: &mut Stream,
+        local: &LocalContext,
+    ) -> Result<Option<Acceptance>, Rejection> {
+        let options = &local.options;
+        let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
+        // No proof is needed if this member has no secret, or accepts peers that have none yet
+        // while the cluster introduces one.
+        if options.secret.is_none() || (hello.proof.is_none() && options.accept_unproven) {
+            check_unproven_client(hello, stream, options)?;
+            let has_member_credentials = has_member_certificate(stream, options) == Some(true);
+            let reply = welcome.to_vec();
+            return Ok(Some(Acceptance { reply, sealed: None, has_member_credentials }));
+        }
+        // The hello alone decides the kind of proof, and every proof covers the hello. So an
+        // initiator that asks for Noise cannot be made to do without it.
+        let (magic, proof_bytes) = match hello.proof {
+            Some(Proof::Noise) => (noise::CHALLENGE_MAGIC, OFFER_BYTES),
+            Some(Proof::Plain) => (plain_proof::CHALLENGE_MAGIC, PROOF_BYTES),
+            None => return Err(Rejection::of(hello, TcpRefusal::Unproven)),
+        };
+        let challenge = match self.challenge {
+            Some(challenge) => challenge,
+            None => {
+                let challenge = challenge(magic)?;
+                // This cannot block, because the send buffer of a new socket has room for the
+                // challenge.
+                stream.write_all(&challenge)?;
+                *self.challenge.insert(challenge)
+            }
+        };
+        if !fill(stream, &mut self.proof, proof_bytes)? {
+            return Ok(None);
+        }
+
+        let encoded = *self.hello.first_chunk().expect("the hello has been read");
+        let prologue = Prologue { hello: encoded, challenge };
+        // Several secrets are accepted during a rotation, and for clients. The proof covers the
+        // hello, so that of a client cannot be reused for a member.
+        for secret in options.secrets_for(hello) {
+            if let Some((proof, sealed)) = self.check_proof(&prologue, secret, &welcome)? {
+                let has_member_credentials = options.is_member_secret(secret)
+                    && has_member_certificate(stream, options) != Some(false);
+                let reply = [&welcome[..], &proof].concat();
+                return Ok(Some(Acceptance { reply, sealed, has_member_credentials }));
+            }
+        }
+        Err(Rejection::of(hello, TcpRefusal::Unproven))
+    }
+
+    /// If the complete proof is one of `secret`, returns this side's proof, and any keys.
+    fn check_proof(
+        &self,
+        prologue: &Prologue,
+        secret: &ClusterSecret,
+        welcome: &[u8; WELCOME_BYTES],
+    ) -> io::Result<Option<(Vec<u8>, Option<Sealed>)>> {
+        let Prologue { hello, challenge } = *prologue;
+        if challenge.starts_with(noise::CHALLENGE_MAGIC) {
+            let offer = self.proof.first_chunk().expect("the offer has been read");
+            let answered = prologue.answer(secret, offer, welcome)?;
+            return Ok(answered.map(|(answer, sealed)| (answer.to_vec(), Some(sealed))));
+        }
+        let proof = *self.proof.first_chunk().expect("the proof has been read");
+        let sign = |()| secret.sign_welcome(&Transcript { hello, challenge, proof }, welcome);
+        Ok(secret.check(&hello, &challenge, &proof).ok().map(sign).map(|mac| (mac, None)))
+    }
+}
+
+/// Returns whether the initiator's certificate is that of a member, or `None` without TLS. TLS has
+/// verified only the issuer, which may have signed the certificates of clients too.
+fn has_member_certificate(stream: &Stream, options: &TcpOptions) -> Option<bool> {
+    #[cfg(feature = "tls-no-provider")]
+    if let (Some(certificates), true) = (&options.certificates, stream.is_tls()) {
+        return Some(stream.certificate().is_some_and(|shown| certificates.is_member(shown)));
+    }
+    let _ = (stream, options);
+    None
+}
+
+/// Refuses a client that has no credentials and has connected to an address that requires them.
+/// `unproven_clients_at` lists the local addresses that do not, and a wildcard address in that list
+/// matches all. The option does not apply to members.
+fn check_unproven_client(
+    hello: &Hello,
+    stream: &Stream,
+    options: &TcpOptions,
+) -> Result<(), Rejection> {
+    let Some(allowed) = &options.unproven_clients_at else { return Ok(()) };
+    #[cfg(feature = "tls-no-provider")]
+    if stream.certificate().is_some() {
+        return Ok(());
+    }
+    // A dual-stack socket reports an IPv4 address in its IPv6 form.
+    let local = stream.local_ip().map(|ip| ip.to_canonical());
+    let mut addresses = allowed.iter().map(|ip| ip.to_canonical());
+    if hello.is_member || addresses.any(|ip| ip.is_unspecified() || Some(ip) == local) {
+        return Ok(());
+    }
+    let claimed = format!("a client without credentials, which may connect only to {allowed:?}");
+    Err(Rejection { claimed, ..TcpRefusal::Unproven.into() })
+}
+
+impl Rejection {
+    /// Refuses the sender of `hello`.
+    pub(super) fn of(hello: &Hello, refusal: TcpRefusal) -> Self {
+        Self { refusal, claimed: hello.to_string(), hello: Some(*hello) }
+    }
+}
+
+impl From<TcpRefusal> for Rejection {
+    fn from(refusal: TcpRefusal) -> Self {
+        Self { refusal, claimed: String::new(), hello: None }
+    }
+}
+
+impl From<io::Error> for Rejection {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            // `Stream` reports TLS errors as invalid data.
+            #[cfg(feature = "tls-no-provider")]
+            io::ErrorKind::InvalidData => {
+                Self { claimed: crate::transport::tls::explain(error), ..TcpRefusal::Untrusted.into() }
+            }
+            // The initiator has closed or reset the connection, which counts like a timeout.
+            _ => TcpRefusal::Late.into(),
+        }
+    }
+}
+
+/// The first byte of a TLS handshake. No hello starts with it.
+#[cfg(feature = "tls-no-provider")]
+const TLS_HANDSHAKE: u8 = 0x16;

@@ -1,0 +1,162 @@
+//! Secrets and their files, and the challenge with which a responder asks for a proof of one.
+
+use std::{fmt, io, path::Path};
+
+use hmac::{Hmac, KeyInit as _, Mac};
+use sha2::Sha256;
+
+use super::{
+    TcpError,
+    hello::{STREAM_VERSION, write_checksum},
+};
+use crate::sys::small_file::path_to_show;
+
+/// A shared secret that authenticates and encrypts the connections of a cluster's members, or of
+/// its remote clients.
+#[doc(alias = "password")]
+#[doc(alias = "psk")]
+#[derive(Clone)]
+pub struct ClusterSecret(Vec<u8>);
+
+impl ClusterSecret {
+    /// Creates a secret from at least 16 bytes.
+    ///
+    /// Generate it randomly (`openssl rand -hex 32`). An attacker who records a handshake or
+    /// impersonates a member can run an offline dictionary attack.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TcpError::ShortSecret`] if the secret is shorter than 16 bytes.
+    pub fn new(secret: impl AsRef<[u8]>) -> Result<Self, TcpError> {
+        match secret.as_ref() {
+            secret if secret.len() < SECRET_BYTES_MIN => {
+                Err(TcpError::ShortSecret { actual: secret.len(), min: SECRET_BYTES_MIN })
+            }
+            secret => Ok(Self(secret.to_vec())),
+        }
+    }
+
+    /// Reads a secret from a file, ignoring trailing whitespace.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TcpError::SecretFile`] if the file cannot be read or exceeds 16 MiB. Also fails
+    /// like [`new`](Self::new).
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TcpError> {
+        Self::new(read_file(path.as_ref())?.trim_ascii_end())
+    }
+
+    pub(crate) fn has_byte_order_mark(&self) -> bool {
+        self.0.starts_with("\u{feff}".as_bytes())
+    }
+
+    /// Compares two secrets of the local configuration. This does not run in constant time.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+
+    /// Returns the HMAC of the concatenation of `parts`, keyed with this secret.
+    pub(super) fn hmac(&self, parts: &[&[u8]]) -> Hmac<Sha256> {
+        let mac = Hmac::new_from_slice(&self.0).expect("HMAC takes a key of any length");
+        parts.iter().fold(mac, Mac::chain_update)
+    }
+}
+
+impl fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClusterSecret(..)")
+    }
+}
+
+/// Reads a password from a file, without its line ending. Any other whitespace is part of it.
+///
+/// # Errors
+///
+/// Returns [`TcpError::SecretFile`] if the file cannot be read, exceeds 16 MiB or is not UTF-8.
+pub fn read_password(path: impl AsRef<Path>) -> Result<String, TcpError> {
+    let path = path.as_ref();
+    // A password that was given in place of its file can look like any path.
+    let bytes = read_file(path).map_err(|error| match error {
+        TcpError::SecretFile { source, .. } if !path.exists() => {
+            TcpError::SecretFile { path: "with the password (name not shown)".into(), source }
+        }
+        error => error,
+    })?;
+    let text = String::from_utf8(bytes).map_err(|_| {
+        let source = io::Error::new(io::ErrorKind::InvalidData, "it must be saved as UTF-8 text");
+        TcpError::SecretFile { path: path_to_show(path), source }
+    })?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Reads a file with any kind of secret. A byte order mark stays, because it is part of the secret
+/// that the other copies of the file have.
+fn read_file(path: &Path) -> Result<Vec<u8>, TcpError> {
+    crate::sys::small_file::read(path)
+        .map_err(|source| TcpError::SecretFile { path: path_to_show(path), source })
+}
+
+/// Generates a challenge with a fresh nonce. `magic` names the kind of proof that it asks for.
+pub(super) fn challenge(magic: &[u8; 4]) -> io::Result<[u8; CHALLENGE_BYTES]> {
+    let mut challenge = [0; CHALLENGE_BYTES];
+    challenge[..HEAD_BYTES].copy_from_slice(&new_head(magic)?);
+    write_checksum(&mut challenge);
+    Ok(challenge)
+}
+
+/// Returns the magic, the version and a fresh nonce.
+pub(super) fn new_head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
+    let mut head = [0; HEAD_BYTES];
+    head[..4].copy_from_slice(magic);
+    head[4..6].copy_from_slice(&STREAM_VERSION.to_le_bytes());
+    // Two zero bytes precede the nonce.
+    let nonce = crate::sys::random::bytes::<{ HEAD_BYTES - 8 }>().map_err(io::Error::other)?;
+    head[8..].copy_from_slice(&nonce);
+    Ok(head)
+}
+
+/// The minimum length of a secret, which gives a random one 128 bits.
+pub(super) const SECRET_BYTES_MIN: usize = 16;
+/// The last 4 bytes of a challenge are the checksum.
+pub(super) const CHALLENGE_BYTES: usize = HEAD_BYTES + 4;
+/// The size of the start of a challenge: the magic, the version, two zeros and the nonce.
+pub(super) const HEAD_BYTES: usize = 40;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_in_place_of_its_file_is_not_shown() {
+        let error = |path| format!("{:?}", ClusterSecret::from_file(path).unwrap_err());
+        for secret in ["0123456789abcdef0123456789abcdef", "0123456789/bcdef01234+6789abc/ef="] {
+            assert!(!error(secret).contains("0123"), "{}", error(secret));
+        }
+        for path in ["/missing/volumes2/orders/secret", "missing-secret-0123456789abcdef.txt"] {
+            assert!(error(path).contains(path), "{}", error(path));
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a secret is in a file")]
+    fn each_kind_of_secret_keeps_its_meaning() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("secret");
+        std::fs::write(&file, "\u{feff} 0123456789abcdef \r\n").unwrap();
+        let secret = ClusterSecret::from_file(&file).unwrap();
+        assert!(secret.is_same(&ClusterSecret::new("\u{feff} 0123456789abcdef").unwrap()));
+        assert_eq!(read_password(&file).unwrap(), "\u{feff} 0123456789abcdef ");
+
+        std::fs::write(&file, b"caf\xe9").unwrap();
+        assert!(read_password(&file).unwrap_err().to_string().contains("UTF-8"));
+        assert!(!format!("{:?}", read_password("hunter2").unwrap_err()).contains("hunter2"));
+    }
+
+    #[test]
+    fn a_short_secret_is_refused_and_none_is_shown() {
+        let refused = ClusterSecret::new("0123456789abcde");
+        assert!(matches!(refused, Err(TcpError::ShortSecret { actual: 15, min: 16 })));
+        let secret = ClusterSecret::new("0123456789abcdef").expect("long enough");
+        assert!(!format!("{secret:?}").contains("0123"));
+    }
+}
