@@ -13,8 +13,8 @@ cat <<'END'
 #   openssl rand -hex 32 | kubectl create secret generic orders --from-file=secret=/dev/stdin
 #   kubectl apply -f anchored.yaml
 #
-# If your installed manifest has a Lease, first read docs/upgrading.md, "Taking the Lease out of a
-# manifest".
+# If your installed manifest has a Lease, first read docs/deploy/README.md, "Taking the Lease out of
+# a manifest".
 END
 # Versions of Helm differ in their blank lines, and in the version of Kubernetes that they assume.
 helm template orders docs/deploy/chart --kube-version 1.34.0 \

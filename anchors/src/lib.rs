@@ -67,5 +67,5 @@ mod readme {}
 
 /// The page of quorate's manual whose examples need this crate.
 #[cfg(all(doctest, unix, feature = "kubernetes", feature = "object-store", feature = "postgres"))]
-#[doc = include_str!("../../docs/anchor-platforms.md")]
+#[doc = include_str!("../../docs/anchors.md")]
 mod manual {}

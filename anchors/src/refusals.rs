@@ -2,6 +2,12 @@
 //! (docs/design/anchor.md, "An object store").
 //!
 //! Waiting for a second refusal needs no further request, for which a call has no time.
+//!
+//! Azure refuses every write as a conflict under a legal hold. So can an admission webhook of
+//! Kubernetes, and a policy or a trigger that makes PostgreSQL skip the row. If a read after a
+//! refusal finds the same version, and a write of that version is refused again, the anchor returns
+//! an error with the server's response. One refusal would not do, because the winner of a race may
+//! still be writing.
 
 /// The latest refused write of an anchor, whose conditions have the type `C`.
 #[derive(Clone, Debug)]

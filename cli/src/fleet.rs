@@ -1,4 +1,12 @@
 //! Requests to each member for the facts that only that member knows, such as its status and load.
+//!
+//! The id of a `Member` is a random number, so the command line shows the member's address beside
+//! it. The status that a member reports has the addresses of its peers, but not its own, so the
+//! command line asks those peers.
+//!
+//! The texts that a member reports, such as `waiting for members 1, 2 and 3`, name members only by
+//! their ids. The command line finds the ids in the text and inserts the addresses, which works
+//! with members of any release.
 
 use std::{
     collections::BTreeMap,

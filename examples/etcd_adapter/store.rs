@@ -1,7 +1,7 @@
 //! An ordered store of byte keys with etcd's ranges, transactions, leases and watches.
 //!
-//! Each key is a child of one znode, and each call is one call of quorate. docs/comparison.md lists
-//! the differences from etcd.
+//! Each key is a child of one znode, and each call is one call of quorate. The README beside this
+//! file lists the differences from etcd.
 
 use std::time::Duration;
 

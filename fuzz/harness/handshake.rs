@@ -35,7 +35,8 @@ pub(super) fn greeting(data: &[u8]) {
 
 /// Returns real certificates, and handshakes whose proofs are for another secret.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let certificates = CertificateDer::pem_slice_iter(include_bytes!("../../src/transport/tls/subjects.pem"));
+    let certificates =
+        CertificateDer::pem_slice_iter(include_bytes!("../../src/transport/tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());
     certificates.chain(crate::transport::tcp::handshake_seeds()).collect()
 }

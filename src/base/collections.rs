@@ -1,8 +1,21 @@
 //! Maps and sorts that keep the compiled code small (docs/design/decisions.md, "Compiled size").
+//!
+//! A `BTreeMap` is still used where the crate has one of the same types anyway. `BTreeMap`s and
+//! `BTreeSet`s are filled by insertion, because their `collect` sorts its input, and so would
+//! compile another sort. To find what has grown, build with `-Zdump-mono-stats` on nightly Rust.
+
+mod index;
+mod key;
+mod slab_map;
 
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
+};
+
+pub(crate) use self::{
+    key::{Key, NumericKey, Wide},
+    slab_map::{SlabMap, SlabSet},
 };
 
 /// An ordered map in a sorted vector, which needs a fraction of the code of a `BTreeMap`.

@@ -2,15 +2,23 @@
 //!
 //! Each identifier is a distinct type that is validated on construction. None of them allocates.
 
-use std::{fmt, num::NonZeroU64};
+use std::{borrow::Cow, fmt, num::NonZeroU64};
 
 use sha2::{Digest, Sha256};
+
+use crate::base::collections::{Key, NumericKey};
 
 /// The id of a cluster member, from 1 to 2^62 - 1.
 ///
 /// The id of a removed member is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(NonZeroU64);
+
+impl NumericKey for NodeId {
+    fn number(&self) -> u64 {
+        self.as_u64()
+    }
+}
 
 impl NodeId {
     /// Creates an id, or returns `None` if `id` is 0 or at least 2^62.
@@ -98,6 +106,15 @@ impl fmt::Debug for ClusterId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId([u8; 16]);
 
+impl Key for StoreId {
+    type Repr = (u64, u64);
+
+    fn repr(&self) -> Cow<'_, (u64, u64)> {
+        let number = u128::from_be_bytes(self.0);
+        Cow::Owned(((number >> 64) as u64, number as u64))
+    }
+}
+
 impl StoreId {
     /// Creates an id from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
@@ -151,6 +168,12 @@ pub struct Incarnation {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(NonZeroU64);
 
+impl NumericKey for SessionId {
+    fn number(&self) -> u64 {
+        self.as_u64()
+    }
+}
+
 impl SessionId {
     /// Creates an id, or returns `None` if `id` is 0 or at least 2^56.
     pub const fn new(id: u64) -> Option<Self> {
@@ -194,6 +217,18 @@ impl fmt::Debug for SessionId {
 /// Ids are unique across sessions and additional leases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(NonZeroU64);
+
+impl NumericKey for LeaseId {
+    fn number(&self) -> u64 {
+        self.as_u64()
+    }
+}
+
+impl NumericKey for Option<LeaseId> {
+    fn number(&self) -> u64 {
+        self.map_or(0, LeaseId::as_u64)
+    }
+}
 
 impl LeaseId {
     /// Creates an id, or returns `None` if `id` is 0 or at least 2^56.
@@ -248,6 +283,12 @@ impl fmt::Debug for LeaseId {
 /// floating-point numbers would lose their last digits after a few restores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Zxid(u64);
+
+impl NumericKey for Zxid {
+    fn number(&self) -> u64 {
+        self.as_u64()
+    }
+}
 
 impl Zxid {
     /// The zxid before the first transaction.

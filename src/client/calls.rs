@@ -74,7 +74,7 @@ macro_rules! calls {
         /// [`limit`](crate::tree::ChildRange::limit).
         ///
         /// Each step waits for at most the request timeout. Dropping the result stops the deletion
-        /// after the step that was submitted.
+        /// after the steps that were submitted, which are at most eight.
         ///
         /// **Others can see a partly deleted range**, and a failure leaves one. Repeat the call to
         /// finish it.
@@ -224,6 +224,9 @@ macro_rules! calls {
         /// tree again, and watch from the zxid of that read.
         ///
         /// Only changes of readable znodes are reported: see [`Watch`](crate::tree::Watch).
+        ///
+        /// A single transaction, however large, never causes `Compacted` if you read its events
+        /// within the request timeout.
         #[doc(alias("addWatch", "subscribe"))]
         pub fn watch(&self, filter: Filter, from: Option<Zxid>) -> Completion<Watcher> {
             self.watch_with(Watch { from, ..Watch::of(filter, WATCH_BUFFER) })
@@ -273,8 +276,8 @@ macro_rules! calls {
     };
 }
 
-/// Returns a function that takes one kind of [`ReadOutcome`](crate::core::request::ReadOutcome) from an
-/// answer.
+/// Returns a function that takes one kind of [`ReadOutcome`](crate::core::request::ReadOutcome)
+/// from an answer.
 macro_rules! pick {
     ($variant:ident $fields:tt => $value:expr) => {
         |answer| match answer.outcome {

@@ -4,6 +4,8 @@
 //! single, atomic transaction, and continues in smaller *steps* if that is refused as too large.
 //! The caller supplies `submit`, so the same code serves a client, a session, a service and a term.
 
+use std::collections::VecDeque;
+
 use crate::{
     base::{
         id::Zxid,
@@ -76,22 +78,41 @@ impl Deletion {
         }
     }
 
-    /// Deletes `range` step by step, until it is empty or its limit is reached.
+    /// Deletes `range` step by step, until it is empty or its limit is reached. Several steps are
+    /// in flight, and this waits for all of them, so that none is applied after the result.
     async fn finish_range(
         &mut self,
         range: ChildRange,
         submit: &impl Fn(Txn) -> Completion<Written>,
     ) -> Result<(), Error> {
-        let total = range.limit.map_or(u64::MAX, u64::from);
-        while self.nodes < total {
-            let left = u32::try_from(total - self.nodes).unwrap_or(u32::MAX);
-            let step = Op::DeleteRange(range.clone().limit(left.min(STEP_NODES)));
-            let has_more = self.add(&submit(step.into()).await?);
-            if !has_more {
-                break;
+        let mut unassigned = range.limit.map_or(u64::MAX, u64::from).saturating_sub(self.nodes);
+        let mut in_flight = VecDeque::new();
+        let mut has_more = true;
+        let mut failure: Option<Error> = None;
+        loop {
+            while has_more && unassigned > 0 && in_flight.len() < STEPS_IN_FLIGHT {
+                let limit = unassigned.min(STEP_NODES);
+                unassigned -= limit;
+                let step = Op::DeleteRange(range.clone().limit(limit as u32));
+                in_flight.push_back((limit, submit(step.into())));
             }
+            let Some((limit, step)) = in_flight.pop_front() else {
+                return failure.map_or(Ok(()), Err);
+            };
+            let before = self.nodes;
+            match step.await {
+                Ok(written) => has_more &= self.add(&written),
+                Err(error) => {
+                    has_more = false;
+                    // The caller must learn if any step may still be applied.
+                    if failure.is_none() || error.outcome_unknown() {
+                        failure = Some(error);
+                    }
+                }
+            }
+            // The cluster's limit on a transaction may be below that of a step.
+            unassigned += limit.saturating_sub(self.nodes - before);
         }
-        Ok(())
     }
 
     /// Counts a transaction. Returns whether it has left znodes to delete.
@@ -104,7 +125,7 @@ impl Deletion {
         };
         self.nodes += nodes;
         self.steps += u64::from(nodes > 0);
-        self.zxid = written.zxid;
+        self.zxid = self.zxid.max(written.zxid);
         more
     }
 }
@@ -116,4 +137,69 @@ fn is_too_large(error: &Error) -> bool {
 
 /// The number of znodes per step. Other writes wait while a step is applied, and the default buffer
 /// of a watch holds about this many events.
-const STEP_NODES: u32 = 1_000;
+const STEP_NODES: u64 = 1_000;
+/// The number of steps that share a round trip. A later write of the caller waits for all of them.
+/// Members keep their changes for the watches that fall behind (`core/namespace/overflow.rs`).
+const STEPS_IN_FLIGHT: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Deletes from a range of `nodes` znodes, of which a transaction may take `per_step`. The
+    /// steps from `failing` on fail with those errors. Also returns the limit of each step.
+    fn delete(
+        limit: Option<u32>,
+        (nodes, per_step): (u64, u64),
+        (failing, errors): (usize, &[Error]),
+    ) -> (Result<u64, Error>, Vec<u32>) {
+        let left = Cell::new(nodes);
+        let limits = RefCell::new(Vec::new());
+        let submit = |txn: Txn| {
+            let Some(Op::DeleteRange(range)) = txn.ops().next() else { panic!("{txn:?}") };
+            let index = limits.borrow().len();
+            limits.borrow_mut().push(range.limit.unwrap());
+            if let Some(error) = index.checked_sub(failing).and_then(|index| errors.get(index)) {
+                return Completion::ready(Err(error.clone()));
+            }
+            let nodes = left.get().min(per_step).min(range.limit.unwrap().into());
+            left.set(left.get() - nodes);
+            let outcome = Outcome::DeletedRange { nodes, more: left.get() > 0 };
+            Completion::ready(Ok(Written { zxid: Zxid::new(7), outcome }))
+        };
+        let mut deletion = Deletion::default();
+        let range = ChildRange { limit, ..ChildRange::of(Path::root()) };
+        let result = deletion.finish_range(range, &submit).now_or_never().unwrap();
+        assert_eq!(deletion.zxid, Zxid::new(7));
+        (result.map(|()| deletion.nodes), limits.take())
+    }
+
+    #[test]
+    fn the_steps_in_flight_never_exceed_the_limit_together() {
+        let no_errors = (0, &[][..]);
+        assert_eq!(
+            delete(Some(2_500), (9_000, 9_000), no_errors),
+            (Ok(2_500), vec![1_000, 1_000, 500])
+        );
+        // The cluster deletes less than each step asks for.
+        assert_eq!(delete(Some(2_500), (9_000, 300), no_errors).0, Ok(2_500));
+        // Seven further steps are in flight when the sixth reports the end.
+        assert_eq!(delete(None, (5_500, 9_000), no_errors), (Ok(5_500), vec![1_000; 13]));
+    }
+
+    #[test]
+    fn a_failure_ends_the_steps_and_reports_any_unknown_outcome() {
+        let known = Error::ServiceClosed;
+        for (errors, expected) in [
+            ([known.clone(), Error::Withheld], known.clone()),
+            ([known, Error::timed_out()], Error::timed_out()),
+        ] {
+            let (result, limits) = delete(None, (99_000, 9_000), (2, &errors));
+            assert_eq!((result, limits.len()), (Err(expected), 2 + STEPS_IN_FLIGHT));
+        }
+    }
+}

@@ -5,6 +5,9 @@
 //! expires. So the main thread waits briefly in a thread-local destructor, on the platforms that
 //! run those. Sessions that still have handles stay open, because other threads may be using them.
 //! To *flush* a client is to wait until it has sent its pending requests.
+//!
+//! Windows ends all other threads before it runs such destructors. The wait would be in vain, or
+//! would block on a mutex that an ended thread holds, so on Windows the process exits without it.
 
 use std::{
     sync::{Arc, Weak},

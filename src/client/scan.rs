@@ -3,6 +3,9 @@
 //! Each page after the first is read from the snapshot that the member keeps, which the lineage and
 //! the zxid identify. From the second page on, the next one is requested while the reader consumes
 //! the current one.
+//!
+//! A scan fails with `ScanExpired` if access to a znode is revoked just before or while the scan
+//! reads its descendants. Going on would return some of those descendants as if they were all.
 
 use std::{
     fmt,
@@ -43,7 +46,8 @@ use crate::{
 /// page is due first: 2 s after a first page, or 10 s after a later one. A member without the
 /// snapshot, such as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`](crate::base::op::OpError::ScanExpired) in these cases:
+/// The scan fails with [`OpError::ScanExpired`](crate::base::op::OpError::ScanExpired) in these
+/// cases:
 ///
 /// - Its snapshot must be rebuilt, and more than 10,000 changes have followed it, or the history no
 ///   longer reaches back to it.

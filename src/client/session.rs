@@ -3,6 +3,9 @@
 //! All clones share one `SessionHandle`, whose drop closes the session. The `SessionCell` inside it
 //! is the state that the host updates. A reference to the cell alone, such as that of a queued
 //! write, does not keep the session open. A position in a queue does, because it has a `Session`.
+//!
+//! A session stores the identities that the ACL checks of its reads need, and its close deletes
+//! them. A member therefore sends the close only after it has answered the session's earlier reads.
 
 use std::{
     convert::identity,

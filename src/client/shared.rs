@@ -3,7 +3,6 @@
 //! It outlives the node, so handles keep working when a member replaces its node.
 
 use std::{
-    collections::BTreeMap,
     mem,
     sync::{
         Arc,
@@ -17,6 +16,7 @@ use slog::Logger;
 
 use crate::{
     base::{
+        collections::SlabMap,
         config::{Config, default_logger},
         id::{Lineage, Zxid},
     },
@@ -55,7 +55,7 @@ pub(crate) struct Shared {
     pub(crate) writes: WriteQueues,
     /// The followed paths (local copies that a watch keeps current) whose watches the host has yet
     /// to set, by their ids.
-    pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
+    pub(crate) followed: Mutex<SlabMap<u64, Arc<FollowedCell>>>,
     /// The newest state that the handles may have read on a node that has stopped. The next node
     /// serves no older state, so that reads never go back in time.
     pub(crate) read_position: Mutex<Option<(Lineage, Zxid)>>,

@@ -1,4 +1,8 @@
 //! The calls that wait until a server can vote.
+//!
+//! A removed server takes a random id, which no member knows. `add_voter` therefore adds a learner
+//! under the lowest unused id of that server. The leader replaces this placeholder with the real
+//! id, which the call then promotes.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -42,6 +46,17 @@ impl Client {
     /// [self-healing](crate::driver::HostBuilder::self_healing). Otherwise the call fails with
     /// [`MembershipError::IdReused`]. A `Member` refuses the call as it does
     /// [`promote`](Self::promote).
+    ///
+    /// # Keeping addresses in the tree
+    ///
+    /// A `Host` does not distribute addresses, but the tree can, as in `examples/own_transport`.
+    /// Store the address of each server, also of the founders, at a path such as `/servers/4`
+    /// before you add it. Let your transport look an address up whenever it dials, with
+    /// `Client::get` and `Consistency::Local`. Do not use `Service::get` or a follower there,
+    /// because they wait for the quorum that needs the address.
+    ///
+    /// A local read can lack the last writes before a restart, and a server that joins has no tree
+    /// yet. So also let each connection start with the address of its caller.
     #[doc(alias("member_add", "admit", "join"))]
     pub fn add_voter(&self, server: NodeId, timeout: Duration) -> Completion<()> {
         let client = self.clone();

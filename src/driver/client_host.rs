@@ -39,6 +39,9 @@ use crate::{
 /// Dropping it has the effect of a crash. To release its locks at once,
 /// [close](crate::Service::close) its services while the loop is still running.
 ///
+/// A worker needs no id. Never pass its messages to `Inbox::deliver`, which would trust the worker
+/// like a member.
+///
 /// ```
 /// use quorate::{ClusterId, NodeId, Service, driver::ClientHost};
 ///

@@ -6,12 +6,12 @@
 //! The loop is never blocked by a disk, so it passes `false` as `is_blocked` to `signal.has_work`,
 //! which then counts every kind of work.
 
-use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
-    base::time::with_margin,
+    base::{collections::SlabMap, time::with_margin},
     client::{
         Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall, mailbox::Calls,
         state::writes::WriteQueue,
@@ -36,7 +36,7 @@ pub(crate) struct LinkLoop {
     /// The buffer for the calls of one turn, which is kept for its allocation.
     calls: Calls,
     /// The pending administrative requests, by ticket.
-    admin_requests: BTreeMap<Ticket, LocalCall>,
+    admin_requests: SlabMap<Ticket, LocalCall>,
     /// The promises for which an exiting process waits. They complete when the client's sessions
     /// have no request in flight.
     flushes: Vec<Promise<()>>,
@@ -72,7 +72,7 @@ impl LinkLoop {
             dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
             shared,
             calls: Calls::new(),
-            admin_requests: BTreeMap::new(),
+            admin_requests: SlabMap::new(),
             flushes: Vec::new(),
             next_tick: Duration::ZERO,
             last_tick: Duration::ZERO,

@@ -32,6 +32,42 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # A server on TCP
+///
+/// If calls time out, `Client::status` says what the member waits for, and `TcpHandle::status`
+/// shows the reachable peers.
+///
+/// ```no_run
+/// use quorate::driver::{Driver, Inbox};
+/// use quorate::tcp::{ClusterSecret, TcpOptions, TcpTransport};
+/// use quorate::{ClusterId, Config, Host, NodeId, Service};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let numbers = [1, 2, 3].map(|number| NodeId::new(number).expect("not 0"));
+///     let cluster = ClusterId::named("orders");
+///
+///     // This is server 1.
+///     let inbox = Inbox::new();
+///     let mut options = TcpOptions::default();
+///     options.secret = Some(ClusterSecret::from_file("/etc/orders.secret")?);
+///     let network =
+///         TcpTransport::bind_with(numbers[0], cluster, "10.0.0.1:7001", inbox.clone(), options)?;
+///     network.connect(numbers[1], "10.0.0.2:7001")?;
+///     network.connect(numbers[2], "10.0.0.3:7001")?;
+///     let config = Config::founding(cluster, numbers[0], numbers).build()?;
+///     let builder = Host::builder(config).self_healing().transport(network, inbox);
+///     let driver = Driver::spawn(builder.open(std::path::Path::new("/var/lib/orders"))?)?;
+///     // An operator passes this argument once, to one server, for the cluster's first start.
+///     if std::env::args().any(|argument| argument == "init") {
+///         driver.found().wait()?;
+///     }
+///
+///     Service::new(driver.client().clone()).put("/price", "12").wait()?;
+///     driver.stop(); // hands over its locks and the leadership
+///     Ok(())
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Driver {
     client: Client,

@@ -1,4 +1,7 @@
 //! The check that a store is not a copy of a running member's (docs/design/instances.md, "Copies").
+//!
+//! The probes of this check omit the instance's id and addresses, because peers would conclude from
+//! them that the member has moved.
 
 use std::{collections::BTreeSet, time::Duration};
 

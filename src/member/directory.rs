@@ -3,6 +3,12 @@
 //! Raft knows members only by id. The controller fills this directory from the introductions of its
 //! peers, and uses it to dial the members and to name them in messages. An introduction has the
 //! sender's own location, and *second-hand* reports of the others.
+//!
+//! A member that was removed while it was away learns of that when a current member refuses one of
+//! its frames. If all the members that it knows have been replaced too, it has nobody to send a
+//! frame to. A node that has had no leader for three election timeouts therefore also greets the
+//! connected peers that are not in its log. Their refusal of that greeting tells the node of its
+//! removal.
 
 use std::{fmt::Write as _, iter, time::Duration};
 

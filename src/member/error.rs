@@ -83,7 +83,7 @@ pub enum MemberError {
     Ended(#[from] Ended),
     /// The data directory is a copy, and its original is running. Start this instance with an empty
     /// directory. To give another cluster the same data,
-    /// [restore a backup](crate::manual::storage#restoring-a-backup).
+    /// [restore a backup](crate::manual::operating#restoring-a-backup).
     #[error(
         "the data directory is a copy of that of the member at {address}, which is running: start \
          this instance with an empty directory, or restore a backup to get a separate cluster. To \

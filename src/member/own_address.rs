@@ -1,4 +1,10 @@
 //! The addresses that an instance announces for itself (docs/design/instances.md, "Addresses").
+//!
+//! An instance whose `advertise` is a founder address claims it without a probe, because behind NAT
+//! it may be unable to reach that address.
+//!
+//! Unless the option `advertise` names one, the announced addresses are the founder address that it
+//! claims, the IP address that it listens on, and the source IP addresses of its probes.
 
 use std::{
     collections::BTreeSet,

@@ -2,6 +2,14 @@
 //! (docs/design/instances.md, "Reconciling the voters").
 //!
 //! These rules only choose a change. The node refuses any change that would cost the quorum.
+//!
+//! Without a recorded list, a stand-in is demoted only while all reachable voters have the same
+//! founders. Otherwise each new leader could undo the moves of the previous one.
+//!
+//! A rolling update goes on to the next voter as soon as a replaced instance is ready. If that
+//! instance were still a learner, the cluster could lack two votes. A learner that claims a founder
+//! address therefore applies the same rules to its own status, to predict whether the leader will
+//! promote it. If so, the learner is not ready until it is a voter.
 
 use std::time::Duration;
 

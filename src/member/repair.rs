@@ -1,5 +1,12 @@
 //! The handshake that permits an instance to replace its damaged store (docs/design/instances.md,
 //! "Repairing a store").
+//!
+//! If the `MEMBERS` file has no lineage, the confirmation of any member with the cluster's name
+//! counts.
+//!
+//! Some errors are not damage, and leave the store to an operator: a newer format, another
+//! cluster's store, an I/O error, and a store with data for whose member id the peers have pinned
+//! another store.
 
 use std::time::Duration;
 

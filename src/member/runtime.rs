@@ -21,6 +21,7 @@ use super::{
     MemberError,
     anchor::AnchorTask,
     controller::{Links, TransportAction},
+    founding_request::ask_to_found,
     instance::Instance,
 };
 use crate::{
@@ -123,7 +124,8 @@ impl Runtime {
     /// Passes a request of `quorate init` to the controller. Returns the time until the next check.
     fn check_founding_request(&self, now: Duration) -> Duration {
         let Some(dir) = &self.data else { return Duration::from_secs(3_600) };
-        match take_founding_request(dir, || self.instance.controller.lock().ask_to_found(now)) {
+        let Instance { client, controller, .. } = &self.instance;
+        match take_founding_request(dir, || ask_to_found(client, controller, now)) {
             Ok(()) => Duration::from_millis(200),
             Err(error) => {
                 warn!(self.instance.logger, "cannot take the request of `quorate init`: check the \

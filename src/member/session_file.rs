@@ -3,6 +3,10 @@
 //!
 //! Invariant: the file is written only under its lock, and that lock is held for as long as
 //! a job can run in the recorded session.
+//!
+//! The store's own file lock would prove nothing, because a member can stop while one of its jobs
+//! still runs. The inode of a deleted file is not reused while a process has that file open. If the
+//! lock is not the recorded one, or any step fails, the session expires as usual.
 
 use std::{
     fs::File,

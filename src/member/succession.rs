@@ -32,7 +32,8 @@ use crate::{
         node::{Ended, Status},
         wire::HardState,
     },
-    driver::{Host, Inbox, Log, MemoryNetwork, probes::reserved::ReservedZnodes},
+    driver::probes::reserved::ReservedZnodes,
+    driver::{Host, Inbox, Log, MemoryNetwork},
     service::Followed,
     storage::wal::WalError,
 };

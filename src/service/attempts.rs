@@ -16,11 +16,12 @@ use super::{
 };
 use crate::{
     base::{
+        collections::CollectOrdered,
         op::{Op, OpError, Page, Txn},
         path::Path,
         time::doubled,
     },
-    client::{Client, Completion, Error},
+    client::{Client, Completion, Error, Written},
 };
 
 /// The state of one call between its attempts.
@@ -92,17 +93,26 @@ impl Attempts {
     /// Makes the write of an attempt. Returns `false` if it was not applied, and the call needs
     /// another attempt.
     pub(super) async fn commit(&mut self, txn: Txn) -> Result<bool, Error> {
+        if !self.may_write(&txn).await {
+            return Ok(false);
+        }
+        let written = self.writer.txn(txn).await;
+        self.is_applied(written).await
+    }
+
+    /// Returns whether it is this attempt's turn to write `txn`. Otherwise the attempt has ended.
+    pub(super) async fn may_write(&mut self, txn: &Txn) -> bool {
         let read = self.busy_queues.take().expect("the attempt has begun");
         let busy = BusyQueues::new(read.await);
         // Writing now would pass the services that wait in the cluster.
         if !self.needs_cluster_lock && self.queued.as_ref().is_some_and(|own| own.is_behind(&busy))
         {
             self.needs_cluster_lock = true;
-            return Ok(false);
+            return false;
         }
-        if !mem::take(&mut self.has_yielded) && self.yield_to_others(&txn, &busy).await {
+        if !mem::take(&mut self.has_yielded) && self.yield_to_others(txn, &busy).await {
             self.has_yielded = true;
-            return Ok(false);
+            return false;
         }
         // A call that keeps losing asks for priority on all that it reads.
         if self.conflicts + 1 >= CONFLICTS_BEFORE_WIDENING {
@@ -113,8 +123,15 @@ impl Attempts {
                 self.contest(&guard.path);
             }
         }
+        true
+    }
 
-        let Err(error) = self.writer.txn(txn).await else { return Ok(true) };
+    /// Takes the result of an attempt's write. Returns `false` if the call needs another attempt.
+    pub(super) async fn is_applied(
+        &mut self,
+        write: Result<Written, Error>,
+    ) -> Result<bool, Error> {
+        let Err(error) = write else { return Ok(true) };
         let Some(path) = conflict(&error) else { return Err(error) };
         self.record_conflict(path.clone()).await.map(|()| false)
     }
@@ -178,7 +195,7 @@ impl Attempts {
             Op::Put { path, .. } | Op::DeleteIfPresent { path } => Some(path),
             _ => None,
         });
-        let touched: BTreeSet<&str> = written.flat_map(Path::upward).collect();
+        let touched: BTreeSet<&str> = written.flat_map(Path::upward).collect_set();
         let own = self.queued.as_ref().map(QueuedUpdate::root);
         let is_rival = |root: &&&str| match own {
             // A call with priority yields only to those above it, so no two wait for each other.

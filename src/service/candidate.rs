@@ -37,6 +37,10 @@ use crate::{
 /// that must not overlap needs the writes of the [term](Self::term), its
 /// [fencing token](Term::token), or [`lead`](super::Service::lead), whose job gets time to finish.
 ///
+/// On a full disk, it steps down when a job would get notice. It campaigns again afterwards, and
+/// after a drain. Without a failure policy, `Term::fail` ends the campaign. Like a guard, a
+/// candidate appears in `quorate jobs`, and keeps its claim if your code hangs.
+///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
 /// let candidate = service.join_election("/leader", "10.0.0.1:8080").await?;
@@ -174,8 +178,8 @@ impl Candidate {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::NotReleased`] if an ACL denies the deletion, and with [`Error::Closed`]
-    /// if the member stops during the wait.
+    /// Fails with [`Error::NotReleased`] if the cluster refuses the deletion, and with
+    /// [`Error::Closed`] if the member stops during the wait.
     #[doc(alias = "step_down")]
     pub fn resign(&self) -> Completion<()> {
         self.0.shared.end(Error::PlaceLost);

@@ -3,6 +3,11 @@
 //!
 //! A job, which is identified by its path, has one possible marker for each [`DrainScope`], and is
 //! drained while a marker with authority exists. `fitness.rs` acts on the result.
+//!
+//! A job has at most eight possible markers, and jobs share the watches on their common paths. No
+//! event reports a change of an ACL, so while a marker exists, each job reads its own ACL and that
+//! of the marker's parent periodically. A marker that an ACL hides looks absent, so the service
+//! also tries to read the markers, and warns once if it may not.
 
 use std::{
     convert::Infallible,

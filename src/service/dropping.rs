@@ -4,6 +4,11 @@
 //! of the application has a [`DropStart`] as its first field and a [`DropEnd`] as its last. A
 //! `Drop` of the type itself would run before its fields are dropped, and the borrow checker would
 //! then restrict what the application's code in it may borrow.
+//!
+//! A shutdown that finds the mark knows that it may be blocking some async jobs, but not which. To
+//! find out, it wakes them all. If another thread of the runtime then polls a job, the shutdown
+//! waits for that job as usual. Once only jobs remain that no thread has polled within `POLL_WAIT`,
+//! the shutdown stops waiting, and the session expires.
 
 use std::cell::Cell;
 

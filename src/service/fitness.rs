@@ -11,7 +11,6 @@
 //! calls. It checks the member's status, and drives the reports and warnings about those jobs.
 
 use std::{
-    collections::BTreeMap,
     mem,
     ops::{Bound, Deref},
     sync::{Arc, Weak},
@@ -23,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::{drain_marker::Markers, inner::Inner};
 use crate::{
-    base::{mutant::Mutant, path::Path},
+    base::{collections::SlabMap, mutant::Mutant, path::Path},
     client::Client,
     core::node::{NotReady, Status, Waiting},
     sys::task::{Notify, Task},
@@ -46,7 +45,7 @@ struct FitnessState {
     is_disk_full: bool,
     /// The jobs that can move, by the path that the application has passed to the call. An entry
     /// outlives its last [`JobFitness`] until the next check, so that the next term can use it.
-    jobs: BTreeMap<Path, JobState>,
+    jobs: SlabMap<Path, JobState>,
     /// Whether a write was refused for lack of space since the last check.
     was_write_refused: bool,
     /// The number of [`Monitored`] handles.
@@ -334,7 +333,7 @@ impl SharedFitness {
         let next_job = || {
             let state = self.state.lock();
             let start = previous.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut later = state.jobs.range::<Path, _>((start, Bound::Unbounded));
+            let mut later = state.jobs.range((start, Bound::Unbounded));
             // After the last job, start again with the first.
             let (job, _) = later.next().or(state.jobs.first_key_value())?;
             Some(previous.insert(job.clone()).clone())

@@ -188,9 +188,9 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::NameTaken`] if there is a znode at `path`. After a crash, that of the
-    /// earlier process stays until its session expires, so a restarted one should retry for a TTL.
-    /// Also fails as `register` does.
+    /// Fails with [`Error::NameTaken`] if there is a znode at `path`, or if this service has
+    /// another registration there. After a crash, the znode of the earlier process stays until its
+    /// session expires, so a restarted one should retry for a TTL. Also fails as `register` does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

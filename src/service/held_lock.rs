@@ -51,13 +51,18 @@ use crate::{
 /// process therefore delays every shutdown, so use a [`Candidate`](super::Candidate) for that.
 ///
 /// A drain does not affect a guard, unless the guard was acquired [within a
-/// job](crate::manual::jobs#locks-within-jobs) that the drain moves to another instance, such as
+/// job](crate::Service#locks-within-jobs) that the drain moves to another instance, such as
 /// that of a leader. An async job is dropped when its term ends, and a guard that it owns is
 /// dropped and released with it. If you hand work to another task or thread, move the guard there
 /// too. The manual lists [all events](crate::manual::jobs#what-happens-to-a-job).
 ///
 /// [`Lock::acquire`]: super::Lock::acquire
 /// [`Lock::run`]: super::Lock::run
+///
+/// If the lease has run out but a late renewal saves the session, the claim blocks others until you
+/// drop the guard. If the session is left to expire, all claims of the service move only at that
+/// expiry. Do not imitate a guard with a task that waits inside `with_lock`: a shutdown drops that
+/// job, and releases its lock while your code still relies on it.
 #[doc(alias = "MutexGuard", alias = "RwLockReadGuard", alias = "SemaphorePermit")]
 #[must_use = "dropping it releases the lock"]
 pub struct HeldLock {
@@ -111,7 +116,7 @@ impl HeldLock {
     /// [`Error::JobFailed`] after [`Term::fail`], or with `LockLost` if a notice or a loss was seen
     /// before `fail` was called. In all these cases, the lock is released as by a drop.
     ///
-    /// Fails with [`Error::NotReleased`] if an ACL denies the release.
+    /// Fails with [`Error::NotReleased`] if the cluster refuses the release.
     #[doc(alias = "unlock")]
     pub fn release(self) -> Completion<()> {
         let Self { job, mut call } = self;

@@ -2,6 +2,12 @@
 //!
 //! A recipe that depends on a [`Followed`] runs [`poll_hidden_changes`] beside it, which reads the
 //! znode while the member makes no reports for that follower.
+//!
+//! A follower lacks reports while it has no watch. The recipes then read the claim of a partition's
+//! previous owner, the plan, the members and the count of a group, the pause of a schedule, and a
+//! registration. A denied read of a claim shows that it still exists. A schedule that is denied
+//! warns and stays paused, and a registration ignores the denial, because it needs no `READ`
+//! permission.
 
 use std::{future::pending, mem, time::Duration};
 

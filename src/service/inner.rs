@@ -13,7 +13,8 @@ use super::{
     RETRY_DELAY,
     dropping::is_dropping_a_call,
     fitness::Fitness,
-    recipes::{Groups, Monitor, RecentSemaphores},
+    recipes::{Additions, Groups, Monitor, RecentSemaphores},
+    registration::ReservedNames,
     registry::Registry,
     releases::ClaimReleases,
     reporter::{ClaimRole, Reporter},
@@ -48,6 +49,12 @@ pub(super) struct Inner {
     pub(super) recent_semaphores: RecentSemaphores,
     /// The calls of `update` in progress, by the path of their znode.
     pub(super) updates: Registry<Mutex<LocalQueue>>,
+    /// The additions that wait for a batch, by the path of their counter.
+    pub(super) additions: Registry<Mutex<Additions>>,
+    /// The parents that registrations are creating. Each latch is set when that attempt has ended.
+    pub(super) new_parents: Registry<Latch<()>>,
+    /// The paths of the named registrations.
+    pub(super) names: ReservedNames,
     /// The releases in progress that no call waits for.
     pub(super) releases: ClaimReleases,
     /// Whether a drain or a full disk keeps this instance from running jobs.
@@ -85,6 +92,9 @@ impl Inner {
             semaphores: Registry::default(),
             recent_semaphores: RecentSemaphores::default(),
             updates: Registry::default(),
+            additions: Registry::default(),
+            new_parents: Registry::default(),
+            names: ReservedNames::default(),
             releases: ClaimReleases::default(),
             fitness: Fitness::default(),
             groups: Groups::default(),

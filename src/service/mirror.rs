@@ -1,4 +1,8 @@
 //! A copy of a subtree that reports its changes (docs/design/service.md, "Mirrors").
+//!
+//! The creation or deletion of a child changes the stat of its parent, but is no event of the
+//! parent. A mirror could follow those fields only by reporting the parent as changed each time. It
+//! leaves them out instead.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -15,6 +19,7 @@ use bytes::Bytes;
 use super::{Followed, Service, followed::reader::Reader, hidden::is_denied, with_path};
 use crate::{
     base::{
+        collections::SlabMap,
         id::{LeaseId, Zxid},
         op::{Content, Lifetime},
         path::Path,
@@ -49,7 +54,7 @@ use crate::{
 /// - After a compacted history, a new connection, a replaced store, or a restore or recovery of the
 ///   cluster, the next batch has the difference. The batches wait meanwhile, and
 ///   [`error`](Self::error) says why. A remote client never moves to [an unrelated
-///   cluster](crate::manual::clients#staying-in-one-cluster).
+///   cluster](crate::manual::data_model#remote-clients).
 /// - A batch reflects every write that was acknowledged through the same member or remote client
 ///   before the call. Once that member or client has been granted a lock or a leadership, it also
 ///   has the writes of the previous holder. To act on those, call
@@ -128,7 +133,7 @@ pub struct MirroredStat {
 #[derive(Default)]
 struct Unreported {
     /// The newest znode at each path that may differ.
-    znodes: BTreeMap<Path, Option<MirroredZnode>>,
+    znodes: SlabMap<Path, Option<MirroredZnode>>,
     zxid: Zxid,
     /// The follower's version, or 0 before the first read.
     version: u64,

@@ -23,7 +23,7 @@
 //! [`Operation`] or a [`Completion`]. Background work runs on the member's host, including one that
 //! is simulated or driven by the application.
 //!
-//! The [manual](crate::manual::recipes) has a table of all recipes.
+//! The [manual](crate::manual::jobs#recipes) has a table of all recipes.
 //!
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`]. A table shows [when each call starts](Service#when-a-call-starts), and whether
@@ -51,6 +51,7 @@ mod json_mirror;
 
 mod attempts;
 mod candidate;
+mod creation;
 mod drain_marker;
 mod dropping;
 mod failure;
@@ -215,12 +216,18 @@ use crate::core::session::RETRY_DELAY;
 /// # The end of the session
 ///
 /// A session that owns nothing is closed 15 to 30 s after its last use, so that an
-/// [idle cluster](crate::manual::storage#an-idle-member) writes nothing. The next write or job
+/// [idle cluster](crate::manual::deploying#an-idle-member) writes nothing. The next write or job
 /// opens another.
 ///
 /// The session is also closed once all clones, registrations, guards, candidates and job futures
 /// have been dropped and all writes have completed. [`close`](Self::close) closes it while clones
 /// still exist.
+///
+/// The session is kept while it has a lock, a registration, or a job that runs or has failed in the
+/// last minute. So is one with a fast takeover, and one in which you have granted a lease or
+/// created an ephemeral znode with `txn`. Opening another costs one commit, and fails if the
+/// cluster has too many sessions. A TTL znode or an empty container also keeps the cluster from
+/// being idle.
 #[derive(Clone)]
 pub struct Service {
     /// The state that all clones share. The other fields can differ between clones.
@@ -321,7 +328,7 @@ impl Service {
     }
 
     /// Returns a clone whose locks, semaphores and elections use the znode names of another client
-    /// library. The default is Curator's layout (docs/sharing.md).
+    /// library. The default is Curator's layout. [`Layout`] has the rules for sharing a path.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -395,7 +402,6 @@ impl Service {
     /// 4. If all jobs have ended, the session is closed. Otherwise it is left to expire, so that no
     ///    other instance gets a lock before its lease has run out.
     ///
-    /// The manual states [how long this can take](crate::manual::jobs#the-time-of-a-shutdown).
     /// Dropping the result does not cancel the shutdown.
     ///
     /// # Errors
@@ -407,6 +413,26 @@ impl Service {
     /// service.close().wait()
     /// # }
     /// ```
+    ///
+    /// # The time of a shutdown
+    ///
+    /// This call, and stopping or dropping a `Member` or a `Driver`, go through these stages:
+    ///
+    /// 1. Jobs that have notice get 5 s<!--=JOB_GRACE-->.
+    /// 2. Locks that were taken during stage 1 get 5 s<!--=JOB_GRACE-->. Then all terms end.
+    /// 3. Jobs that block or are not polled, and guards, get 5 s<!--=JOB_GRACE-->.
+    /// 4. Queued writes get the request timeout of 10 s<!--=request_ticks_max*tick_interval-->,
+    ///    plus 5% so that a request can fail with its own timeout error first.
+    /// 5. The closing of the session gets the same time.
+    /// 6. On a member that stops, the release of dropped guards and the transfer of the Raft
+    ///    leadership get 1 s<!--=SHUTDOWN_TIMEOUT-->, or 5.5 s on slow disks and networks.
+    ///
+    /// A member that stops abandons stages 4 and 5 once no write has completed for
+    /// 1 s<!--=CLOSE_WAIT-->, or for up to 4 s<!--=CLOSE_WAIT+2*latency::LATENCY_MAX--> if writes
+    /// are slow. Stage 5 then takes at most two such waits, so all six stages stay below 40 s.
+    ///
+    /// A scheduled run with a longer notice adds up to that notice, `Member::leave` up to its
+    /// `patience`, and a disk that hangs up to 20 s.
     pub fn close(&self) -> Completion<()> {
         Arc::clone(&self.inner).shut_down(Error::ServiceClosed).session
     }

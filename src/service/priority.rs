@@ -3,12 +3,17 @@
 //!
 //! Such a call holds a lock of `update_queue.rs`. The data of its claim announces how long it
 //! needs, and where others must not write meanwhile. This file has the side of those others.
+//!
+//! From its third conflict on, a transaction queues for the smallest subtree that has all its
+//! reads, and its claim names their parents. Before an attempt writes below one of those, it waits
+//! for that holder. It does not join the queue.
 
 use std::{collections::BTreeSet, str, time::Duration};
 
 use super::{inner::Inner, update_queue::OVERRUN_TIMEOUT_MIN};
 use crate::{
     base::{
+        collections::CollectOrdered,
         op::{Child, List, Page},
         path::Path,
         time::doubled,
@@ -58,7 +63,7 @@ impl Scope {
         let mut words = data.and_then(|data| str::from_utf8(data).ok()).unwrap_or("").split(' ');
         let millis = words.next().and_then(|word| word.parse().ok());
         let time = millis.map_or(OVERRUN_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX);
-        (time, Self(words.take(PARTS_MAX + 1).map(str::to_owned).collect()))
+        (time, Self(words.take(PARTS_MAX + 1).map(str::to_owned).collect_set()))
     }
 
     /// Returns whether a write is in the scope. `touched` has its paths with their ancestors.

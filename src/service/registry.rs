@@ -3,14 +3,14 @@
 //! For example, all updates of one znode share a queue. An application may use any number of paths,
 //! so the state must not outlive its calls.
 
-use std::{collections::BTreeMap, ops::Deref, sync::Arc};
+use std::{ops::Deref, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::base::path::Path;
+use crate::base::{collections::SlabMap, path::Path};
 
 /// One value for each path that is in use. A value is dropped with its last user.
-pub(super) struct Registry<T>(Arc<Mutex<BTreeMap<Path, Entry<T>>>>);
+pub(super) struct Registry<T>(Arc<Mutex<SlabMap<Path, Entry<T>>>>);
 
 struct Entry<T> {
     value: Arc<T>,
@@ -36,13 +36,19 @@ impl<T> Registry<T> {
             .or_insert_with(|| Entry { value: Arc::new(create()), users: 0 });
         entry.users += 1;
         let value = Arc::clone(&entry.value);
-        Registered { registry: Self(Arc::clone(&self.0)), path: path.clone(), value }
+        Registered { registry: self.clone(), path: path.clone(), value }
     }
 
     /// Calls `read` with the value of `path`, if there is one.
     pub(super) fn with<R>(&self, path: &str, read: impl FnOnce(&T) -> R) -> Option<R> {
-        let value = Arc::clone(&self.0.lock().get(path)?.value);
+        let value = Arc::clone(&self.0.lock().get_by_str(path)?.value);
         Some(read(&value))
+    }
+}
+
+impl<T> Clone for Registry<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
     }
 }
 

@@ -1,4 +1,8 @@
 //! The releases that outlast their own call (docs/design/service.md, "Releases").
+//!
+//! A call without a timeout simply queues behind the old znodes. The release of a guard or a
+//! candidate is always recorded, because the application may drop the result of `release` or
+//! `resign` without waiting for it.
 
 use std::{
     collections::BTreeSet,

@@ -6,6 +6,11 @@
 //!
 //! A schedule can give its runs a *long notice*, one that exceeds `JOB_GRACE`. The shutdown then
 //! waits longer for those runs alone.
+//!
+//! If such a run is still in progress when the usual notice is over, the terms of all other jobs
+//! end as usual, and the rest of the shutdown is delayed until the run has ended or had its time.
+//! The run is still granted locks, which end with it. A guard that an earlier run has acquired, and
+//! that has outlived that run, gets no extra time.
 
 use std::{sync::Arc, time::Duration};
 

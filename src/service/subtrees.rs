@@ -66,6 +66,13 @@ impl Service {
     /// deletion, which can thus outlast a job's term. In a job, use
     /// [`Term::delete_tree`](super::Term::delete_tree), whose steps are fenced.
     ///
+    /// To clear the tree, you may delete `/quorate`, which appears once a job has run. That ends
+    /// any drains, and removes `/quorate/sessions`, which has the reports of the running instances.
+    /// They recreate both znodes within 6 s<!--=REPAIR_INTERVAL+1-->, with the root's ACL. To keep
+    /// other ACLs, recreate both before then. The deletion fails, like a failed guard, while the
+    /// members keep state there: during the planned stop of a voter, permanently after a rescue,
+    /// and always with an anchor.
+    ///
     /// # Errors
     ///
     /// Fails as [`put`](Self::put) does.

@@ -4,12 +4,12 @@
 //! A caller has *overrun* if it takes much longer than an attempt should, for example because the
 //! application does not poll it. The queues only prevent conflicts, so it is safe for the others to
 //! go on without such a caller.
+//!
+//! Each attempt also reads whether the lock in the cluster has contenders, and joins its queue if
+//! so. The data of the holder's znode says how long the holder may need, and a waiter deletes the
+//! znode of a holder that takes longer.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
@@ -19,12 +19,10 @@ use super::{
     registry::Registered,
 };
 use crate::{
-    base::{op::List, path::Path},
-    client::{Acquire, Error, LeaseState, Position, call::Start},
-    core::{
-        recipes::{Layout, layout::ContenderRole},
-        request::Consistency,
-    },
+    base::{collections::SlabMap, op::List, path::Path},
+    client::{Acquire, Error, Position},
+    client::{LeaseState, call::Start},
+    core::{recipes::Layout, recipes::layout::ContenderRole, request::Consistency},
     sys::task::{Notify, Until},
 };
 
@@ -33,7 +31,7 @@ use crate::{
 pub(super) struct LocalQueue {
     /// The calls by their ids, which grow in order of arrival, each with its `became_first`. The
     /// first may make attempts.
-    calls: BTreeMap<u64, Notify>,
+    calls: SlabMap<u64, Notify>,
     /// The time at which the first call has overrun, and the others stop waiting for it.
     overruns_at: Duration,
     /// The lock in the cluster, if the service holds it. It passes from call to call.

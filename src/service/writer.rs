@@ -1,18 +1,15 @@
 //! The writes that a [`Service`](super::Service) and a [`Term`] have in common.
 //!
-//! Both reach the queue only through this type, so each write of a term has its fence. A
-//! [`WritePlan`] describes the steps of a write, and its [`WriteOrigin`] selects the session and
-//! the fence.
+//! Both reach the queue only through this type, so each write of a term has its fence. The
+//! [`WriteOrigin`] of a write selects the session and the fence.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{
-    Term,
-    inner::Inner,
-    with_path,
-    writes::{WriteOrigin, WritePlan},
+    Term, inner::Inner, recipes::Additions, registry::Registry, with_path, writes::WriteOrigin,
 };
 use crate::{
     base::{
@@ -44,7 +41,7 @@ impl Writer {
     }
 
     pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.submit(WritePlan::Txn(txn))
+        self.queue(|service, origin| service.txn(origin, txn))
     }
 
     pub(super) fn delete_tree(&self, path: &str) -> Completion<Deletion> {
@@ -68,9 +65,13 @@ impl Writer {
         move |txn| writer.txn(txn)
     }
 
-    /// Queues a write, and returns the result of its last step.
-    pub(super) fn submit(&self, plan: WritePlan) -> Completion<Written> {
-        self.queue(|service, origin| service.submit(origin, plan))
+    /// Returns the waiting additions to counters. A term has its own, because a write has only one
+    /// fence.
+    pub(super) fn additions(&self) -> &Registry<Mutex<Additions>> {
+        match self {
+            Self::Service(service) => &service.additions,
+            Self::Term(term) => term.additions(),
+        }
     }
 
     /// Returns the service, unless this is a term that has ended.
@@ -90,8 +91,7 @@ impl Writer {
 
     /// Queues a write whose result has no value.
     fn write(&self, txn: Txn) -> Completion<()> {
-        let plan = WritePlan::Txn(txn);
-        self.queue(|service, origin| service.write(origin, plan))
+        self.queue(|service, origin| service.write(origin, txn))
     }
 
     /// Calls `push` with the service and the origin of a write. A term that has ended fails at once

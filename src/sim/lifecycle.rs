@@ -1,4 +1,13 @@
 //! The life of the process on a machine: its start, its turns with their checks, and its end.
+//!
+//! A member takes a closed connection as a hint that its peer has died. The simulator gives that
+//! hint when the peer's process ends without a power loss. A connection can also close while its
+//! peer lives, so a tenth of the lost frames cause the same hint as a false alarm.
+//!
+//! A message that is sent in the middle of a turn leaves after the work that precedes it. The
+//! ZooKeeper port shares the member's thread, so the work of each delays the other. A large frame
+//! takes time on a slow link, and heartbeats wait behind it. As the TCP transport does, the network
+//! tells the receiver that the frame is still arriving, which keeps a follower from campaigning.
 
 use std::{mem, time::Duration};
 

@@ -59,6 +59,17 @@
 //!
 //! `examples/simulated_app.rs` uses the simulator to find a bug in a lock-based job scheduler.
 //!
+//! Return the result of `search` from your `#[test]`, so that a violation fails the test.
+//! `--release` speeds up the search.
+//!
+//! # Keeping runs deterministic
+//!
+//! - Take the time from `Service::sleep`, `now` and `system_time`, and not from tokio or `std`.
+//! - For concurrency, use `tokio::join!`, and `tokio::select!` with `biased;`, so that it picks no
+//!   random branch. `tokio::spawn` needs a tokio runtime, which the simulator lacks.
+//! - Seed any generator of random numbers from `Plan::seed`.
+//! - Iterate over a `BTreeMap`, because a `HashMap` has a random order.
+//!
 //! # Built-in checks
 //!
 //! After each turn of a member, the simulator checks that no term has two leaders, and that

@@ -3,6 +3,13 @@
 //!
 //! Invariant: each connection gets its notifications and responses in the member's order. Only the
 //! confirmation of a keep-alive, which the client does not see, passes them.
+//!
+//! A connection that gets many notifications after half of a turn's budget is used begins to lag,
+//! unless it has only a few watches left, all of them one-shot. The lag ends when the backlog is
+//! empty. While the backlog holds over half a turn's notifications from one connection's writes,
+//! the next write of that connection waits, for at most a third of its session timeout. A lagging
+//! connection has at most one listing in flight, which takes none of the places for listings, so
+//! that it does not block those of other clients.
 
 use std::{
     collections::{BTreeMap, VecDeque},

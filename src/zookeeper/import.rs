@@ -1,5 +1,10 @@
 //! Creates the store of a new cluster from a tree of ZooKeeper (docs/design/zookeeper.md,
 //! "Importing").
+//!
+//! A temporary member restores a backup with an empty tree and ZooKeeper's last zxid, which yields
+//! the rest of a valid state. Its state is then saved with the imported znodes in place of the
+//! empty tree. Restoring the whole tree would take more than twice as long, because the member
+//! would decode the tree and encode it again.
 
 use std::{io, time::Duration};
 

@@ -59,6 +59,9 @@ use crate::{
 ///
 /// Dropping it is equivalent to [`stop`](Self::stop). Sessions survive until they time out.
 ///
+/// Start one on several members and give the clients all their addresses, so that they can fail
+/// over.
+///
 /// ```no_run
 /// # fn example(node: quorate::driver::Driver) -> std::io::Result<()> {
 /// use quorate::zookeeper::{Listener, ListenerOptions};
@@ -68,6 +71,17 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Security
+///
+/// - **Neither the members' secret nor their certificates protect a plaintext port for ZooKeeper
+///   clients.**
+/// - **ZooKeeper clients inherit no ACLs.** A new znode does not get its parent's ACL, but the one
+///   that the client sends, which is open to all unless you configure another in the client.
+/// - With TLS, ZooKeeper clients also verify the server's host name, so put that name in the
+///   certificate.
+/// - `ListenerOptions::held_bytes_max` bounds the memory of all ZooKeeper clients. Add that bound
+///   to the member's memory.
 #[derive(Debug)]
 pub struct Listener {
     /// The plaintext addresses. Empty only if there is a TLS port.

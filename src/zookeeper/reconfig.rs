@@ -5,6 +5,8 @@
 //! member id modulo `Status::id_modulus`, or the id itself if there is no modulus.
 //!
 //! In this file, `Err(None)` means that the outcome of the change is unknown.
+//!
+//! The requesting connection processes no other requests until all changes are complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use crate::{
     base::{
+        cost::{self, Unit},
         id::{SessionId, Zxid},
-        op::{Identities, List, OpError, Stat},
+        op::{Identities, OpError, Stat},
         path::Path,
     },
     core::namespace::View,
@@ -224,26 +225,14 @@ fn content(
 
 /// Writes the list of a znode's children, and returns the znode's stat.
 fn write_children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCode> {
-    let start = out.len();
-    let mut count = 0i32;
-    // The count precedes the names, and is filled in after the last page.
-    count.write(out);
-    let mut list = List::of(path.clone());
-    loop {
-        let page = view.list(&list).map_err(code)?;
-        for child in &page.children {
-            child.name.as_str().write(out);
-            count = count.saturating_add(1);
-        }
+    let (names, stat) = view.names(path).map_err(code)?;
+    i32::try_from(stat.children).unwrap_or(i32::MAX).write(out);
+    for name in names {
+        cost::count(Unit::Visit, 1);
+        name.write(out);
         check_length(out)?;
-        match page.resume {
-            Some(after) => list = list.after(after),
-            None => {
-                out[start..start + 4].copy_from_slice(&count.to_be_bytes());
-                return Ok(page.stat);
-            }
-        }
     }
+    Ok(stat)
 }
 
 /// Writes the paths of the session's ephemeral znodes that start with `prefix`.

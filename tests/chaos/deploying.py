@@ -1,4 +1,4 @@
-"""Scenarios that follow the procedures in docs/deploying.md.
+"""Scenarios that follow the procedures in docs/deploying.md and docs/operating.md.
 
 They emulate Kubernetes: a pod has a new address at each start and a DNS record only while it runs,
 all pods share a secret, and the orchestrator sees only the HTTP probes.

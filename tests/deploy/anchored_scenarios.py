@@ -1,4 +1,4 @@
-"""The events of docs/failures.md, without `recover_after`.
+"""The events of docs/anchors.md, without `recover_after`.
 
 Each scenario begins with a first start. `Deployment.settle` checks the history of holders, and
 that the tree was kept unless the scenario expects a new one.

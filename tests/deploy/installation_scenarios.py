@@ -36,8 +36,8 @@ def reinstall(service: Deployment, recovers: bool = True, keeps_account: bool = 
 
 
 def manual_chart(service: Deployment) -> None:
-    """The chart of docs/anchors.md runs one and then three replicas, whose jobs outlast kills."""
-    install, scale = helm_commands("anchors.md")
+    """The chart of docs/service.md runs one and then three replicas, whose jobs outlast kills."""
+    install, scale = helm_commands("service.md")
     service.start_traffic()
     for command, replicas, founded in (install, 1, "empty"), (scale, 3, None):
         service.run(*command)
@@ -107,7 +107,7 @@ def other_account_and_lease(service: Deployment) -> None:
 
 
 def secret_rotation(service: Deployment) -> None:
-    """The steps of docs/anchors.md replace the members' secret, and add the other credentials."""
+    """The chart's documented steps replace the members' secret, and add the other credentials."""
     service.start_traffic()
     service.helm_install(2)
     service.settle(founded="empty")

@@ -1,4 +1,4 @@
-"""The events of docs/failures.md, with `recover_after` and under HTTP traffic.
+"""The events of docs/anchors.md, with `recover_after` and under HTTP traffic.
 
 No scenario calls a rescue. Each uses the chart's defaults, unless a value is its subject.
 
@@ -454,7 +454,7 @@ def database(service: Deployment, host: str = HOST) -> Iterator[Postgres]:
     """Makes a new PostgreSQL server the anchor, with the table of the manual."""
     with ExitStack() as cleanup:
         server = Postgres(cleanup, HOST)
-        manual = (MANIFEST.parents[1] / "anchor-platforms.md").read_text()
+        manual = (MANIFEST.parents[1] / "anchors.md").read_text()
         [setup] = re.findall(r"```sql\n(.*?)```", manual, re.DOTALL)
         server.execute(f"CREATE USER orders; {setup}")
         service.add_variable("DATABASE_URL", f"postgres://orders@{host}:{server.port}/postgres")
@@ -533,7 +533,8 @@ def outage_remaining(pod: Pod) -> float:
 
 def metric(pod: Pod, name: str, label: str = "") -> float:
     """Returns the sum of the series with this label, of a metric that the manual lists."""
-    assert name in (MANIFEST.parents[1] / "observing.md").read_text()
+    pages = [MANIFEST.parents[1] / page for page in ("observing.md", "anchors.md")]
+    assert any(name in page.read_text() for page in pages)
     status, text = pod.http("GET", "/metrics")
     assert status == 200, text
     lines = [line for line in text.splitlines() if line.startswith(name + "{") and label in line]

@@ -6,9 +6,6 @@
 //! `Store` is the adapter, and `Reference` makes the same calls to etcd. A *revision* is etcd's
 //! number of a transaction, for which the adapter uses the zxid.
 
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "etcd is a real server")]
-
-mod etcd;
 mod reference;
 #[path = "../../examples/etcd_adapter/store.rs"]
 mod store;

@@ -1,7 +1,7 @@
 //! Makes the calls of the *adapter*, the example `etcd_adapter`, to a real etcd, so that
 //! `differential.rs` can compare the results.
 //!
-//! etcd's results are translated only where docs/comparison.md lists a difference:
+//! etcd's results are translated only where examples/etcd_adapter/README.md lists a difference:
 //! - Revisions have other numbers. Each is mapped to the zxid of the same change.
 //! - A key that moves to another lease is deleted and created again.
 //! - A key with a TTL has no lease. In etcd, it has one of its own.
@@ -26,15 +26,13 @@
 
 use std::{collections::BTreeMap, io};
 
+use fixtures::etcd::{Connection, Etcd, Fields, Message};
 use quorate::{
     Zxid,
     tree::{LeaseId, Relation},
 };
 
-use crate::{
-    etcd::{Connection, Etcd, Fields, Message},
-    store::{Compare, Entry, Event, Key, Keys, Range, Request, Response},
-};
+use crate::store::{Compare, Entry, Event, Key, Keys, Range, Request, Response};
 
 /// An etcd server, with a connection for calls and one for a watch of all keys.
 pub(crate) struct Reference {

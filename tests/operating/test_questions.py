@@ -1,4 +1,4 @@
-"""Plays each question of docs/on-call.md against three real processes."""
+"""Plays each question of docs/operating.md against three real processes."""
 
 import signal
 import socket

@@ -1,16 +1,20 @@
 //! All small deployments, on a perfect network (docs/design/testing.md, "Deployments").
 //!
 //! Each case fails on a *second history*, another cluster that serves beside the first one or in
-//! its place, unless docs/split-brain.md lists its cause.
+//! its place, unless docs/operating.md lists its cause.
 //!
 //! The modules that list the cases have a struct for the cases of each family. Their function
 //! `families` pairs it with the *procedure* that plays a case, and returns an `Outcome`.
+//!
+//! A first start with a correct configuration completes, and a cluster that has a quorum becomes
+//! healthy again. Beside another cluster of the same name, or beside a copy of its own stores, the
+//! original cluster keeps its Raft term, leader, members and data at every step.
 
 use std::fmt::Debug;
 
 use super::rng::mix;
 
-/// A cause of a second history that no process can detect. Each is a row in docs/split-brain.md.
+/// A cause of a second history that no process can detect. Each is a row in docs/operating.md.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Listed {
     /// All founders are empty, and all data is lost or on processes that are down.
@@ -23,7 +27,7 @@ pub(super) enum Listed {
 }
 
 /// The result of a case: `Ok(None)` without a second history, `Ok(Some(cause))` with one whose
-/// cause docs/split-brain.md lists (which excuses it), and otherwise the violated guarantee.
+/// cause docs/operating.md lists (which excuses it), and otherwise the violated guarantee.
 pub(super) type Outcome = Result<Option<Listed>, String>;
 
 /// The cases that share a procedure.

@@ -1,4 +1,8 @@
 //! The loop that runs a scripted scenario, with the checks that all such scenarios share.
+//!
+//! When a machine heals, the leader normally removes the old member before it promotes the new one.
+//! It uses the opposite order if the vote of the old member is the only evidence that a server
+//! should vote. Each kind of scenario lists its exemptions in `may_share_machine`.
 
 use std::time::Duration;
 

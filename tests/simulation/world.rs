@@ -14,6 +14,13 @@
 //! - A load of 25 to 200 writes per second, less on more than three founders: 20%.
 //! - A temporary learner every 3 to 12 s: 25%. If three voters serve remote clients, four learners
 //!   arrive at once, as in a rollout.
+//!
+//! `--ideal 1` uses the defaults of `sim::Builder` instead, which have no added latency and no
+//! load, and under which work takes no time.
+//!
+//! The members have small limits on their logs, so that snapshots and compactions occur within
+//! seconds. These limits, the TTLs of the workloads and the pauses between their calls all grow
+//! with the latency of the world.
 
 use std::{fmt, time::Duration};
 

@@ -51,6 +51,34 @@ pub(super) fn chains(file: &Source) -> Vec<Finding> {
     found
 }
 
+/// Finds a `BTreeMap` with an id as its key, which compiles another tree (docs/design/decisions.md,
+/// "Compiled size").
+pub(super) fn maps(file: &Source) -> Vec<Finding> {
+    const IDS: [&str; 6] = ["u64", "Flow", "LeaseId", "SessionId", "Ticket", "WatchId"];
+    // The API has the first of these maps, and `SlabMap` uses the second. The others need
+    // `range_mut`.
+    const VALUES: [&str; 4] = ["Bytes", "usize", "Pending", "PlainCommand"];
+    // The default features do not compile these.
+    const OPTIONAL: [&str; 3] = ["cli/", "src/sim/", "src/zookeeper/"];
+    if !is_production(&file.path) || OPTIONAL.iter().any(|start| file.path.starts_with(start)) {
+        return Vec::new();
+    }
+    let tests = file.inline_tests().map(|(first, last)| first..=last);
+    let mut found = Vec::new();
+    for at in 0..file.tokens.len() {
+        let [name, open, key, _, value] = [0, 1, 2, 3, 4].map(|offset| file.word(at + offset));
+        let is_map_of_ids = name == "BTreeMap" && open == "<" && IDS.contains(&key);
+        let is_allowed = key == "u64" && VALUES.contains(&value);
+        let line = file.line(at);
+        let is_in_tests = tests.as_ref().is_some_and(|tests| tests.contains(&line));
+        if is_map_of_ids && !is_allowed && !is_in_tests {
+            let what = "use `SlabMap`, which compiles to much less code".to_owned();
+            found.push(Finding { file: file.path.clone(), line, what });
+        }
+    }
+    found
+}
+
 fn is_production(path: &str) -> bool {
     let is_for_tests = |part: &str| part == "tests" || part.ends_with("tests.rs");
     (path.starts_with("src/") || path.starts_with("cli/src/")) && !path.split('/').any(is_for_tests)

@@ -71,7 +71,7 @@ fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
 }
 
 /// Returns the sources of the library, without the generated code.
-fn core() -> &'static [Source] {
+fn library() -> &'static [Source] {
     let count = all_code().iter().take_while(|file| file.path.starts_with("src/")).count();
     // The bound is arbitrary. Without any sources, every check would pass.
     assert!(count > 10, "the sources of the library were not found");
@@ -114,7 +114,7 @@ fn documents() -> Vec<Source> {
 
 #[test]
 fn modules_import_only_from_rows_above() {
-    let files = core();
+    let files = library();
     let lib = files.iter().find(|file| file.path == "src/lib.rs").expect("there is a root");
     let root = imports::Root::new(lib);
     report(files.iter().flat_map(|file| imports::rows(file, &root)).collect());
@@ -142,8 +142,10 @@ fn references_lead_somewhere() {
     };
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));
     let mut found: Vec<Finding> = pages.flat_map(|it| references::links(&it, read)).collect();
-    // The sources of the checks contain deliberate violations.
-    let checked = |it: &&Source| !it.path.starts_with("tests/tidy/");
+    // The sources of the checks contain deliberate violations, and the other two name the pages of
+    // the previous release.
+    let exempt = ["tests/tidy/", ".ci/upgrade-steps/0", ".ci/released-programs.sh"];
+    let checked = |it: &&Source| !exempt.iter().any(|start| it.path.starts_with(start));
     let documents = documents();
     let files = all_code().iter().chain(&documents).filter(checked);
     found.extend(files.flat_map(|it| references::pages(it, read)));
@@ -168,7 +170,7 @@ fn the_figures_of_the_manual_are_those_of_the_code() {
     let chart = chart.expect("the chart has values");
     let values = figures::Values::new(all_code().iter().filter(is_production), &chart);
     let documents = documents();
-    let pages = documents.iter().chain(core());
+    let pages = documents.iter().chain(library());
     let pages: Vec<_> = pages.filter(|page| page.text.contains(figures::MARKER)).collect();
     // The bound is arbitrary. Without any markers, the check would pass.
     assert!(pages.len() > 10, "the markers were not found");
@@ -198,8 +200,13 @@ fn production_code_shows_its_conditions_and_effects() {
 }
 
 #[test]
+fn maps_of_ids_share_their_tree() {
+    report(all_code().iter().flat_map(habits::maps).collect());
+}
+
+#[test]
 fn raft_stays_in_its_module() {
-    report(core().iter().flat_map(imports::raft).collect());
+    report(library().iter().flat_map(imports::raft).collect());
 }
 
 #[test]
@@ -209,7 +216,7 @@ fn operating_systems_stay_in_the_platform_modules() {
 
 #[test]
 fn no_file_is_dead() {
-    report(imports::dead(core()));
+    report(imports::dead(library()));
 }
 
 #[test]
@@ -256,12 +263,12 @@ fn programs_print_the_sentence_of_an_error() {
 
 #[test]
 fn every_error_and_wait_documents_its_remedy() {
-    report(core().iter().flat_map(manual::undocumented).collect());
+    report(library().iter().flat_map(manual::undocumented).collect());
 }
 
 #[test]
 fn every_invariant_of_the_core_names_its_check() {
-    report(core().iter().flat_map(|file| invariants::unchecked(file, core())).collect());
+    report(library().iter().flat_map(|file| invariants::unchecked(file, library())).collect());
 }
 
 /// The minimum supported Rust version has no `let` chains.

@@ -21,9 +21,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from roll_services import free_addresses, wait_until
-
 from command import Command
+from roll_services import free_addresses, wait_until
 
 STORES = Path(__file__).resolve().parents[1] / "stores/0.8"
 # ZooKeeper's digest of `super:test`.

@@ -21,9 +21,8 @@ import time
 from collections import Counter
 from collections.abc import Callable
 
-from roll_services import MEMBERS, TIMEOUT, Cluster, wait_until
-
 from command import Command
+from roll_services import MEMBERS, TIMEOUT, Cluster, wait_until
 
 PATH = "/shared/schedule"
 INTERVAL_MS = 1000

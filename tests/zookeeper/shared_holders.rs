@@ -94,8 +94,8 @@ impl Contenders {
         self.contend("/busy/shared", &[Claim::Read, Claim::Write, Claim::Read]);
     }
 
-    /// Each recipe of docs/sharing.md works after a quiet period, whichever library has created its
-    /// znodes, and whichever is the first to use it again.
+    /// Each recipe that `Layout` lists works after a quiet period, whichever library has created
+    /// its znodes, and whichever is the first to use it again.
     fn check_quiet_period(&self) {
         // `creator` and `returner` are indexes into this array.
         let sides: [&dyn Contender; 2] = [&self.own[0], &self.foreign[0]];

@@ -698,7 +698,7 @@ ruleset i: Slot do
       end;
     end;
 
-    -- Tie-breaks (docs/design/tie-break.md)
+    -- Tie-breaks (docs/design/anchor.md, "Tie-breaks")
 
     -- Only the reply to a write makes a win, so a process that reads itself as the winner claims
     -- again if it is still in a tie.
@@ -755,7 +755,7 @@ ruleset i: Slot do
       end;
     end;
 
-    -- Renewals (docs/design/recovery.md and docs/design/outage.md)
+    -- Renewals (docs/design/anchor.md, "Rules of a recovery" and "Rules for outages")
 
     -- A leader need not list two voters. It does not for a while after a restart.
     ruleset closes_gate: boolean; lists_voters: boolean do
@@ -794,7 +794,7 @@ ruleset i: Slot do
       self.permit := higher(self.permit, lower(self.promise, self.extends_for));
     end;
 
-    -- Idling (docs/design/stopping.md)
+    -- Idling (docs/design/anchor.md, "Idling")
 
     rule "suspends"
       IDLES & self.leads & self.voters = Itself & self.idling = Serving

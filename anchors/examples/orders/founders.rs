@@ -4,7 +4,7 @@
 //! orders-founders HOST:PORT DIRECTORY FOUNDER,FOUNDER,.. [leave]
 //! ```
 //!
-//! quorate's manual explains it in docs/deploying.md, and lists its variables in docs/service.md.
+//! quorate's manual explains it in docs/deploying.md, and `secrets_from_env` lists its variables.
 
 mod app;
 

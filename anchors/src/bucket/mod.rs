@@ -50,6 +50,8 @@ use crate::{link::Link, refusals::Refusals};
 ///     .start()?;
 /// # Ok(()) }
 /// ```
+///
+#[doc = include_str!("clouds.md")]
 pub struct BucketObject {
     record: Object,
     /// The test that the store enforces conditions, with its result.

@@ -7,6 +7,9 @@
 //! kill. Each step therefore allows for the writes of other instances. Every write has a different
 //! text, because an ETag may be a hash of the text. All texts have the same length, so that the
 //! test catches an ETag that is made of only a size and a coarse time.
+//!
+//! The test makes writes that must be refused: the creation of an existing object, an update of a
+//! missing one, one of two concurrent updates, and an update of an outdated version.
 
 use std::{
     hash::{BuildHasher as _, RandomState},

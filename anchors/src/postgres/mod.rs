@@ -70,6 +70,27 @@ use crate::{
 ///     .start()?;
 /// # Ok(()) }
 /// ```
+///
+/// # TLS
+///
+/// In place of `NoTls`, pass a connector, such as `MakeRustlsConnect` of `tokio-postgres-rustls`
+/// 0.13. Build its configuration with `ClientConfig::builder_with_provider`, because
+/// `ClientConfig::builder` panics if the build has two crypto providers and no default.
+///
+/// # pgbouncer
+///
+/// pgbouncer pools by database entry and user, so add an entry, and name that in the anchor's URL:
+///
+/// ```ini
+/// [databases]
+/// orders = host=database dbname=orders
+/// orders_anchor = host=database dbname=orders pool_mode=transaction pool_size=2
+/// ```
+///
+/// Leave room for this pool in pgbouncer's `max_user_connections` and the server's
+/// `max_connections`. The pool modes `session`, `transaction` and `statement` are tested. In
+/// `session` mode, the pool needs two connections for each instance, because a slow attempt to
+/// connect is followed by a second one.
 pub struct PostgresRow {
     name: String,
     /// Returns a future that opens a connection. It does nothing until it is polled.

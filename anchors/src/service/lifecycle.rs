@@ -25,8 +25,8 @@ use crate::report::with_causes;
 /// At the signal, the servers get [some time](Self::drain_timeout) to finish their requests. The
 /// jobs then get notice and move to other instances, and the member [shuts down](Member::shutdown).
 /// If a job or a server ends first, the servers and jobs stop in the same order, but the instance
-/// remains a member, and `run` returns [`RunError::TaskEnded`]. quorate's manual has the time of
-/// each step (docs/service.md, "Shutting down").
+/// remains a member, and `run` returns [`RunError::TaskEnded`]. The jobs then get at most 8 s, and
+/// the error says where the failed task was spawned.
 ///
 /// With an anchor, a shutdown gives up the instance's vote and data. That is right for a pod that
 /// is being deleted. A process whose task has failed skips the shutdown, and restarts with its

@@ -18,10 +18,14 @@ use crate::KubernetesLease;
 /// The pods can lose their tree, so they refuse values, ACLs and quotas outside the subtrees in
 /// `rebuildable`. Locks, leaders and the other recipes need no entry: see [`Builder::rebuildable`].
 ///
-/// It reads the environment variables that quorate's Helm chart sets, and that quorate's manual
-/// lists (docs/service.md, "Starting"). `LEASE`, `DATA`, `POD_IP` and
-/// [`SECRET_FILE`](crate::secrets_from_env) are required. The Lease is created if it is missing.
-/// `CLUSTER_NAME` overrides `cluster`, and the cluster's name must never change.
+/// It reads the environment variables that quorate's Helm chart sets. The first four are required:
+///
+/// - `LEASE` is the name of the Lease, which is created if it is missing.
+/// - `DATA` is a scratch directory that outlives a restart of the container.
+/// - `POD_IP` is the pod's IPv4 or IPv6 address.
+/// - [`SECRET_FILE`](crate::secrets_from_env) names the members' secret.
+/// - `PORT_MEMBERS` is the port for other members and remote clients. Default: 7001.
+/// - `CLUSTER_NAME` overrides `cluster`, and the cluster's name must never change.
 ///
 /// The Lease is in the pod's own Kubernetes cluster, or, outside a pod, in that of the kubeconfig.
 /// A pod that has a kubeconfig must choose, with `LEASE_API=service-account` or `kubeconfig`.
@@ -157,7 +161,7 @@ const STANDALONE: &str = "STANDALONE";
 
 /// The default of `RECOVER_AFTER_SECONDS`, which is the shortest wait that quorate allows.
 const RECOVER_AFTER: Duration = Duration::from_secs(20);
-/// The default of `OUTLAST_OUTAGE_SECONDS`. docs/failures.md explains both times.
+/// The default of `OUTLAST_OUTAGE_SECONDS`. docs/anchors.md explains both times.
 const OUTAGE: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use quorate::Member;
 /// `GET /alive` answers with [`Health::alive`], `GET /ready` with [`Health::has_been_ready`],
 /// `GET /quorum` with [`Health::ready`], and `POST /may_stop` with [`Member::may_stop`]. Each
 /// responds with 200, or with 503 and the reason. quorate's manual says which route to use for
-/// which probe (docs/service.md, "Probes").
+/// which probe (docs/deploying.md, "Probes").
 ///
 /// **Serve them on a private port.** They have no authentication, and `/may_stop` reserves the
 /// right to stop, which keeps other voters from getting it.

@@ -16,9 +16,11 @@ use crate::report::with_causes;
 
 /// Gives `builder` the secrets in the files that environment variables name.
 ///
-/// `SECRET_FILE` is required, and sets [`Builder::secret`]. The optional variables set
-/// [`Builder::accept_secret`], [`Builder::client_secret`] and [`Builder::superuser`]. quorate's
-/// manual lists them (docs/service.md, "Starting").
+/// `SECRET_FILE` is required, and sets [`Builder::secret`]. These are optional:
+///
+/// - `ACCEPT_SECRET_FILE` sets [`Builder::accept_secret`], during a rotation.
+/// - `CLIENT_SECRET_FILE` sets [`Builder::client_secret`].
+/// - `ADMIN_PASSWORD_FILE` has the password of the [superuser](Builder::superuser) `admin`.
 ///
 /// With `SECRET_FILE=off`, the members have no secret, and start only if you set certificates.
 /// `pod_builder` already calls this function.

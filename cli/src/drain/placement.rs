@@ -4,6 +4,10 @@
 //! Each job gets the widest scope that its instances obey and in which the caller may create a
 //! znode, so that the drain also covers jobs that start later. Only the cluster knows what the
 //! caller may do, so a scope that it refuses is excluded, and the choice is made again.
+//!
+//! A marker in the job's own path is the last choice. It would not cover jobs that start later, and
+//! Curator would list it among the participants of an election. On a cluster with ACLs, a superuser
+//! usually gets one marker in the root, and a tenant one at the top of its subtree.
 
 use std::collections::BTreeSet;
 

@@ -15,6 +15,7 @@ use std::{
 use clap::Args;
 use quorate::{
     Bytes, Client, Consistency, Error, Path,
+    client::Completion,
     options::Limits,
     tree::{Acl, CreateMode, Lifetime, Op, OpError, Stat, Txn},
 };
@@ -49,9 +50,15 @@ struct Pass<'a> {
     /// The hashes of the paths so far, and of their ancestors. The cluster's limit on znodes bounds
     /// their number.
     seen: HashSet<u64>,
+    /// The hashes of those paths that the tree lacked. It lacks their children too, so these need
+    /// no read.
+    absent: HashSet<u64>,
     hasher: RandomState,
     totals: Totals,
 }
+
+/// A znode in the tree.
+type Existing = (Bytes, Stat, Acl);
 
 #[derive(Default)]
 struct Totals {
@@ -72,6 +79,7 @@ impl Load {
                 limits: &limits,
                 writes,
                 seen: HashSet::new(),
+                absent: HashSet::new(),
                 hasher: RandomState::new(),
                 totals: Totals::default(),
             };
@@ -196,15 +204,10 @@ impl Pass<'_> {
 
     /// Compares the lines with the tree and, in the second pass, writes them in one transaction.
     fn load(&mut self, batch: &[Line]) -> Result<(), Failure> {
-        let reads = batch.iter().map(|Line { record, .. }| {
-            let value = self.client.get(&record.path, Consistency::Linearizable);
-            (value, self.client.get_acl(&record.path, Consistency::Linearizable))
-        });
         let mut ops = Vec::new();
         // The line of each operation.
         let mut numbers = Vec::new();
-        for (line, (value, acl)) in batch.iter().zip(Vec::from_iter(reads)) {
-            let existing = value.wait().and_then(|(data, stat)| Ok((data, stat, acl.wait()?.0)));
+        for (line, existing) in batch.iter().zip(self.look_up(batch)) {
             let planned = self.plan(line, existing);
             ops.extend(planned.map_err(|why| self.command.failure_at(line.number, why))?);
             numbers.resize(ops.len(), line.number);
@@ -230,15 +233,57 @@ impl Pass<'_> {
         })
     }
 
+    /// Returns the znode that the tree has for each line.
+    fn look_up(&mut self, batch: &[Line]) -> Vec<Result<Option<Existing>, Error>> {
+        let mut values = Vec::new();
+        for Line { record: Record { path, .. }, .. } in batch {
+            let parent = path.parent().map(|parent| self.hasher.hash_one(&parent));
+            if parent.is_some_and(|parent| self.absent.contains(&parent)) {
+                self.absent.insert(self.hasher.hash_one(path));
+                values.push(None);
+            } else {
+                values.push(Some(self.client.get(path, Consistency::Linearizable)));
+            }
+        }
+        // Each ACL is requested as soon as its znode is known to exist, and awaited later.
+        let mut found = Vec::new();
+        for (Line { record: Record { path, .. }, .. }, value) in batch.iter().zip(values) {
+            found.push(match value.map(Completion::wait).transpose() {
+                Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
+                    self.absent.insert(self.hasher.hash_one(path));
+                    Ok(None)
+                }
+                Ok(Some(value)) => {
+                    Ok(Some((value, self.client.get_acl(path, Consistency::Linearizable))))
+                }
+                Ok(None) => Ok(None),
+                Err(error) => Err(error),
+            });
+        }
+        let mut existing = Vec::new();
+        for znode in found {
+            existing.push(znode.and_then(|znode| {
+                let Some(((data, stat), acl)) = znode else { return Ok(None) };
+                match acl.wait() {
+                    // It was deleted between the two reads.
+                    Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => Ok(None),
+                    acl => Ok(Some((data, stat, acl?.0))),
+                }
+            }));
+        }
+        existing
+    }
+
     /// Returns the operations that give the znode the content of its line.
     fn plan(
         &mut self,
         line: &Line,
-        existing: Result<(Bytes, Stat, Acl), Error>,
+        existing: Result<Option<Existing>, Error>,
     ) -> Result<Vec<Op>, String> {
         let Record { path, data, acl, lifetime } = line.record.clone();
         let (old_data, stat, old_acl) = match existing {
-            Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
+            Ok(Some(existing)) => existing,
+            Ok(None) => {
                 let mode = match lifetime {
                     Lifetime::Container => CreateMode::Container,
                     Lifetime::Ttl(ttl) => CreateMode::Ttl(ttl),
@@ -248,7 +293,7 @@ impl Pass<'_> {
                 return Ok(vec![Op::Create { path: path.into(), data, mode, acl }]);
             }
             Err(error) if error.op().is_some() && line.is_implied => return Ok(Vec::new()),
-            existing => existing.map_err(|error| error.to_string())?,
+            Err(error) => return Err(error.to_string()),
         };
         if stat.owner.is_some() {
             return Err(format!("{path} exists, and belongs to a session"));

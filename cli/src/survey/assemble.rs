@@ -29,13 +29,24 @@ type Znode = Option<(Vec<u8>, Stat)>;
 /// at the end are plain queues.
 pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error> {
     let candidates = Vec::from_iter(std::mem::take(&mut index.candidates));
-    let mut jobs = Vec::new();
+    let mut recipes = Vec::new();
     for (path, znode) in candidates.iter().zip(read_all(client, &candidates)?) {
         let data = znode.map(|(data, _)| data).unwrap_or_default();
         // This only checks the length: no recipe fits below a path that is too long for the names
         // of its parts.
         if SchedulePaths::of(path).is_ok() {
-            jobs.extend(described(client, path, &data, &mut index)?);
+            let parts = parts_to_read(path, &data)?;
+            recipes.push((path, data, parts));
+        }
+    }
+    let mut jobs = Vec::new();
+    // The parts of many recipes are read together, or each would cost a round trip.
+    for recipes in recipes.chunks(READS_MAX) {
+        let paths = Vec::from_iter(recipes.iter().flat_map(|(_, _, parts)| parts).cloned());
+        let mut znodes = read_all(client, &paths)?.into_iter();
+        for (path, data, parts) in recipes {
+            let parts = Vec::from_iter(znodes.by_ref().take(parts.len()));
+            jobs.extend(described(path, data, &parts, &mut index)?);
         }
     }
     // A semaphore that Curator has created has no data that names its kind, so it is recognized by
@@ -64,11 +75,24 @@ pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error>
     Ok(jobs)
 }
 
-/// Returns the job that `data` describes, if any.
+/// Returns the parts whose data belongs to the job that `data` describes.
+fn parts_to_read(path: &Path, data: &[u8]) -> Result<Vec<Path>, Error> {
+    Ok(match Recipe::parse(data) {
+        Some(Recipe::Schedule) => {
+            let SchedulePaths { last, notes, runs, paused, request, rerun, outcomes, .. } =
+                SchedulePaths::of(path)?;
+            vec![last, notes, runs, paused, request, rerun, outcomes]
+        }
+        Some(Recipe::Partitions) => vec![path.join(Part::Owners.name())?],
+        Some(Recipe::Semaphore(_) | Recipe::Barrier(_)) | None => Vec::new(),
+    })
+}
+
+/// Returns the job that `data` describes, if any. `parts` are the znodes of [`parts_to_read`].
 fn described(
-    client: &Client,
     path: &Path,
     data: &[u8],
+    parts: &[Znode],
     index: &mut Index,
 ) -> Result<Option<Job>, Error> {
     let part = |part: Part| path.join(part.name());
@@ -77,13 +101,12 @@ fn described(
         Some(Recipe::Schedule) => {
             let paths = SchedulePaths::of(path)?;
             let (holders, waiters) = split_queue(index.take(&paths.election));
-            Job { holders, waiters, ..job(Kind::Schedule(schedule(client, paths)?)) }
+            Job { holders, waiters, ..job(Kind::Schedule(schedule(parts))) }
         }
         Some(Recipe::Partitions) => {
             let owners = part(Part::Owners)?;
-            let stored = read_all(client, std::slice::from_ref(&owners))?.pop().flatten();
             // The data of `owners` is the number of partitions.
-            let count = stored.and_then(|(data, _)| partition_count(&data)).unwrap_or(0);
+            let count = partition_count(data_of(&parts[0])).unwrap_or(0);
             let mut holders = index.take(&owners);
             for claim in &mut holders {
                 // The claim on a partition is named by the partition's number.
@@ -161,17 +184,15 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
     (holders, waiters)
 }
 
-fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Error> {
-    let SchedulePaths { last, notes, runs, paused, request, rerun, outcomes, .. } = paths;
-    let znodes = read_all(client, &[last, notes, runs, paused, request, rerun, outcomes])?;
-    let [last, notes, runs, paused, request, rerun, outcomes] = &znodes[..] else {
-        unreachable!("`read_all` returns one znode for each path");
+fn schedule(parts: &[Znode]) -> ScheduleState {
+    let [last, notes, runs, paused, request, rerun, outcomes] = parts else {
+        unreachable!("`parts_to_read` names these");
     };
     // A resume writes `RESUME` to the znode, which remains until the leader has skipped the times
     // of the pause.
     let pause = paused.as_ref().filter(|(data, _)| data != RESUME);
     let runs = Run::parse_all(data_of(runs));
-    Ok(ScheduleState {
+    ScheduleState {
         // `last` has the last due time with an outcome, and `notes` lists the next ones.
         upcoming: upcoming_times(data_of(last), data_of(notes)),
         entries: schedule_entries(data_of(outcomes), &runs),
@@ -179,7 +200,7 @@ fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Erro
         paused_ms: pause.map(|(_, stat)| stat.mtime_ms),
         // An operator requests a run for now in `request`, and for a given time in `rerun`.
         is_requested: request.is_some() || rerun.is_some(),
-    })
+    }
 }
 
 fn data_of(znode: &Znode) -> &[u8] {
@@ -220,7 +241,7 @@ pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Er
 }
 
 /// The number of reads in flight.
-const READS_MAX: usize = 64;
+const READS_MAX: usize = 256;
 /// The most claims whose data is read. Further holders without a report are shown by their sessions
 /// alone.
 const DATA_READS_MAX: usize = 1_024;

@@ -2,6 +2,8 @@
 //!
 //! A scan has the size of each znode's data, but not the data, so `assemble.rs` confirms the
 //! `candidates` with reads. The semaphores of kazoo have a layout of their own.
+//!
+//! The scan includes persistent znodes, because a schedule that nobody runs has no ephemeral ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,9 @@
 //!
 //! A service names itself in its session's report (docs/design/operating.md, "The report of a
 //! session"). Other owners, such as ZooKeeper clients, are known only by their connections.
+//!
+//! If a report is `truncated` and has no `held` line for a claim, the age of the claim's znode is
+//! shown as an upper bound.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,11 @@
 //! The `ui` command: a read-only page about a cluster (docs/design/operating.md, "The page").
+//!
+//! The server renders all HTML with the template crate `maud`, which escapes text. The page's
+//! script builds no markup: it only fetches the page again periodically, and replaces the content.
+//! One thread of the server polls the cluster on behalf of all browsers.
+//!
+//! `quorate ui` uses the same small HTTP server as `quorate serve`. It uses no HTTP crate, because
+//! the maintained ones need an async runtime or do not bound their connections.
 
 mod access;
 mod metrics;

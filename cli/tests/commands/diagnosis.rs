@@ -1,4 +1,4 @@
-//! The answers that lead an operator from a symptom to its cause (docs/on-call.md).
+//! The answers that lead an operator from a symptom to its cause (cli/docs/jobs.md).
 //!
 //! Each test provokes a symptom on an `Operated` cluster, a single member in this process, and
 //! reads the report of `quorate jobs` or another command. Restart delays of an hour keep a failed

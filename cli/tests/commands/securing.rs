@@ -1,4 +1,5 @@
-//! Secures a cluster with the commands of docs/securing.md, and checks its table of permissions.
+//! Secures a cluster with the commands of docs/securing.md, and checks the table of permissions in
+//! cli/docs/jobs.md.
 //!
 //! The commands and the table are read from the guide, so the tests fail if it is wrong. The users
 //! are the superuser `admin`, the tenants `orders` and `billing`, which each own the subtree of
@@ -306,7 +307,7 @@ fn table() -> Vec<(&'static str, [bool; 4])> {
     let heads = "| command | needs | `orders` | `billing` | `reader` | anonymous |\n";
     // The line under the heads is skipped. In a row, cell 0 is the empty text before the first bar,
     // cell 1 has the commands in backticks, and the cells 3 to 6 are those of the users.
-    let lines = GUIDE.split_once(heads).expect("the guide has the table").1.lines().skip(1);
+    let lines = JOBS.split_once(heads).expect("the page has the table").1.lines().skip(1);
     let mut commands = Vec::new();
     for line in lines.take_while(|line| line.starts_with('|')) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -386,6 +387,7 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
 }
 
 const GUIDE: &str = include_str!("../../../docs/securing.md");
+const JOBS: &str = include_str!("../../docs/jobs.md");
 /// The users in the order of the table's columns.
 const USERS: [&str; 4] = ["orders", "billing", "reader", "anonymous"];
 /// The TTL of the instances: short, because an eviction waits for it, but long enough that a busy

@@ -12,6 +12,19 @@ use tracing::{Value, field};
 ///
 /// This is a member's default logger. See `docs/observing.md` for the levels and fields.
 ///
+/// A `Service` logs drains and the moves of leaderships and partitions, but not the taking of
+/// locks. It warns of lost claims, claims that cannot be released, failed or stalled jobs, expired
+/// sessions, values that it watches but cannot decode, and TTLs that the cluster has adjusted to
+/// its limits.
+///
+/// A job that cannot run is logged once a minute<!--=warnings::INTERVAL-->, with its `path`. To
+/// avoid a flood, at most ten<!--=warnings::PATHS_MAX--> locks and ten other jobs are logged each
+/// minute, in rotation, for each cause. One further warning stands for the rest. Its field
+/// `waiting_calls` counts all waiting calls of the service, whatever their cause.
+///
+/// Release builds omit quorate's own debug messages, unless you enable slog's feature
+/// `release_max_level_debug`. Every build logs raft-rs's messages of level info and above as debug.
+///
 /// ```
 /// # use quorate::{ClusterId, Config, NodeId};
 /// let id = NodeId::new(1).expect("not 0");

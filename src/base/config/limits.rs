@@ -55,6 +55,24 @@ macro_rules! settings {
         /// | identities of a client | 16 |
         /// | length of a user name, password hash or certificate subject | 256 bytes |
         /// | TTL of a znode | about 34 years |
+        ///
+        /// # Memory
+        ///
+        /// Beyond its data, its history and its log, an overloaded member holds at most the
+        /// following with the default limits:
+        ///
+        /// - Pending writes take 72 MiB<!--=pending_bytes_max+pending_bytes_max/RESERVE_DIVISOR-->,
+        ///   and 64 MiB<!--=pending_bytes_max--> more on the leader.
+        /// - A large transaction takes its changes, and one list of events for all watches with the
+        ///   same `Filter`.
+        /// - Each remote client takes 32 MiB<!--=EVENT_BYTES_MAX--> of events, and
+        ///   1,024<!--=UNANSWERED_MAX--> responses, whose values are shared with the tree.
+        ///
+        /// While a member lags or is down, the others keep up to 64 MiB<!--=log_tail_bytes_max-->
+        /// of log in memory for it, or twice as much while it catches up, until they restart. If
+        /// most znodes have changed, the member that catches up holds both the old and the new
+        /// tree. The memory of a large deletion is freed only after the request timeout, during
+        /// which watches can still read its changes.
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub struct Limits {
@@ -247,7 +265,7 @@ settings! {
     /// (*replicated*). Default: false, which rejects the write.
     quotas_only_warn: bool = false, "soft quotas", 0..=1 => 19 quotas_only_warn;
     /// Time for which a container is kept after its last child is deleted (*replicated*). Default:
-    /// 60 s. The paths of locks can [go earlier](crate::manual::recipes#paths-and-conflicts).
+    /// 60 s. The paths of locks can [go earlier](crate::manual::jobs#paths-and-conflicts).
     container_grace: Duration = Duration::from_secs(60), "container_grace", 0..=1 << 40
         => 14 container_grace_us;
     /// Maximum number of sessions and leases that the leader expires per renewal interval, earliest

@@ -373,6 +373,12 @@ impl ConfigBuilder {
     ///
     /// A follower starts an election after a randomized timeout of between one and two times this
     /// many ticks without contact from a leader.
+    ///
+    /// Followers wait six<!--=PARTIAL_FRAME_ELECTIONS--> election timeouts for a value that is
+    /// arriving, so by default 1 MiB needs 3 Mbit/s to each. A slower write causes an election, and
+    /// its retries can cause more until the writer's session ends. On slower networks, lower
+    /// `Limits::payload_bytes_max`. A session's renewal can also queue behind one write from each
+    /// member. If sending those writes takes over a second, use a longer TTL.
     pub fn election_ticks(mut self, ticks: u32) -> Self {
         self.config.election_ticks = ticks;
         self
@@ -500,8 +506,8 @@ impl ConfigBuilder {
     ///
     /// By default, empty founders wait for [a request](crate::node::Node::found), and listen for an
     /// existing cluster for 3 s, or 5 s if there is only one. Both prevent a [second
-    /// cluster](crate::manual::split_brain). Enable this only in tests, or if the storage is not
-    /// meant to outlive the process.
+    /// cluster](crate::manual::operating#split-brain). Enable this only in tests, or if the storage
+    /// is not meant to outlive the process.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.config.found_at_once = at_once;
         self

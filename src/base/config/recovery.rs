@@ -1,4 +1,5 @@
-//! The wait of automatic recovery, and the times that follow from it (docs/design/recovery.md).
+//! The wait of automatic recovery, and the times that follow from it (docs/design/anchor.md,
+//! "Automatic recovery").
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! The bound on the work of one turn (docs/design/flow-control.md, "The budget of a turn").
+//!
+//! A turn usually has one drain. A turn in which a disk write completes has two, each with its own
+//! budget: one for the result of that write, and one after the turn has taken its input.
 
 use std::time::Duration;
 

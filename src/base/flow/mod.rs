@@ -9,6 +9,8 @@ mod queue;
 mod queue_time;
 mod throughput;
 
+use std::borrow::Cow;
+
 #[cfg(feature = "driver")]
 pub(crate) use self::budget::TURN_WORK_MAX;
 pub(crate) use self::{
@@ -18,7 +20,7 @@ pub(crate) use self::{
     queue_time::QueueTime,
     throughput::{Throughput, WINDOW_BYTES_MIN},
 };
-use crate::base::id::SessionId;
+use crate::base::{collections::Key, id::SessionId};
 
 /// A group of requests that keep their order among themselves. When requests have to wait, each
 /// flow gets an equal share.
@@ -31,6 +33,14 @@ pub(crate) enum Flow {
     /// The requests by which one sender opens sessions. They form one flow however many there are,
     /// so that together they get a single share.
     Openings(Source),
+}
+
+impl Key for Flow {
+    type Repr = Self;
+
+    fn repr(&self) -> Cow<'_, Self> {
+        Cow::Borrowed(self)
+    }
 }
 
 /// The sender of requests that have no session.

@@ -1,12 +1,12 @@
 //! A queue that gives each flow an equal share (docs/design/flow-control.md, "Flows").
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-};
+use std::{borrow::Cow, collections::VecDeque, mem};
 
 use super::Flow;
-use crate::base::mutant::Mutant;
+use crate::base::{
+    collections::{Key, SlabMap},
+    mutant::Mutant,
+};
 
 /// A queue that is first in, first out until an item has to wait. From then on, each flow gets an
 /// equal share by cost, so a cheap item passes the backlogs of other flows. The items of one flow
@@ -20,9 +20,9 @@ pub(crate) struct FairQueue<T> {
     /// in `backlogs`.
     arrivals: VecDeque<(Flow, Item<T>)>,
     /// The items that have had to wait, by flow.
-    backlogs: BTreeMap<Flow, FlowBacklog<T>>,
+    backlogs: SlabMap<Flow, FlowBacklog<T>>,
     /// The flows of `backlogs` that are not parked, in the order in which they are served.
-    schedule: BTreeMap<Tag, Flow>,
+    schedule: SlabMap<Tag, Flow>,
     /// The flows that are left out of `schedule` until [`unpark`](Self::unpark).
     parked: Vec<Flow>,
     /// The highest [`Tag::finish`] of the items that were taken. It is measured in units of cost.
@@ -66,6 +66,14 @@ struct Tag {
     finish: u64,
     /// Orders equal finishes by arrival.
     number: u64,
+}
+
+impl Key for Tag {
+    type Repr = (u64, u64);
+
+    fn repr(&self) -> Cow<'_, (u64, u64)> {
+        Cow::Owned((self.finish, self.number))
+    }
 }
 
 impl<T> FairQueue<T> {
@@ -236,8 +244,8 @@ impl<T> Default for FairQueue<T> {
     fn default() -> Self {
         Self {
             arrivals: VecDeque::new(),
-            backlogs: BTreeMap::new(),
-            schedule: BTreeMap::new(),
+            backlogs: SlabMap::new(),
+            schedule: SlabMap::new(),
             parked: Vec::new(),
             virtual_time: 0,
             last_tag_number: 0,

@@ -1,4 +1,8 @@
 //! Sizes a window from the measured throughput of its hop (docs/design/flow-control.md, "Windows").
+//!
+//! A write can wait on two hops, and a queue time of 0.3 s keeps the sum below the guaranteed
+//! second. If two round trips take longer than 0.3 s, the period over which bytes are counted is
+//! extended to cover them, up to 2.4 s.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -36,6 +40,12 @@ impl Throughput {
         // on a long link, the window therefore grows more slowly.
         let round_trips = latency.saturating_add(queue.limit(latency));
         round_trips.clamp(queue.limit(HORIZON_USUAL), HORIZON_MAX)
+    }
+
+    /// Returns the estimated time of a round trip without a queue, once one was measured.
+    #[cfg(feature = "driver")]
+    pub(crate) fn latency(&self) -> Option<Duration> {
+        self.latency
     }
 
     /// Records that `bytes` have arrived.

@@ -50,6 +50,8 @@ pub struct List {
     pub(crate) with_acl: bool,
     /// See [`of_znode`](Self::of_znode).
     pub(crate) selects_itself: bool,
+    /// See [`fill_bytes`](Self::fill_bytes). A larger type would enlarge every `Op`.
+    pub(crate) fill_blocks: u8,
     /// The most znodes that a scan yields, or `u32::MAX` for all. Only the client uses it, so it is
     /// not sent.
     pub(crate) scan_limit: u32,
@@ -112,6 +114,7 @@ impl List {
             with_count: false,
             with_acl: false,
             selects_itself: false,
+            fill_blocks: 0,
             scan_limit: u32::MAX,
         }
     }
@@ -245,6 +248,18 @@ impl List {
         [self.path.as_str().len(), prefix, start, self.after.as_ref().map_or(0, String::len), end]
     }
 
+    /// Returns the size up to which the page of a scan goes on although it has reached its limits.
+    /// A distant client sets it, because each page costs a round trip.
+    pub(crate) fn fill_bytes(&self) -> usize {
+        (usize::from(self.fill_blocks) * FILL_BLOCK_BYTES).min(FILL_BYTES_MAX)
+    }
+
+    /// Sets [`fill_bytes`](Self::fill_bytes) to at most `bytes`.
+    #[cfg(any(test, feature = "driver"))]
+    pub(crate) fn set_fill_bytes(&mut self, bytes: usize) {
+        self.fill_blocks = (bytes.min(FILL_BYTES_MAX) / FILL_BLOCK_BYTES) as u8;
+    }
+
     /// Returns the effective limit.
     pub(crate) fn limit_in_force(&self) -> usize {
         match self.limit {
@@ -305,3 +320,6 @@ impl Child {
         Path::new(&format!("{}/{}", parent.as_str().trim_end_matches('/'), self.name))
     }
 }
+
+const FILL_BLOCK_BYTES: usize = 64 << 10;
+const FILL_BYTES_MAX: usize = 4 * List::BYTES_MAX;

@@ -23,6 +23,7 @@ use crate::base::{
     path::{Path, PathPrefix},
 };
 
+pub(crate) use self::persistence::{NOT_REBUILDABLE, Persistence};
 #[cfg(feature = "driver")]
 pub(crate) use self::voter_list::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, VoterChange};
 pub use self::{
@@ -39,7 +40,6 @@ pub use self::{
 };
 pub(crate) use self::{
     list::NameRange,
-    persistence::{NOT_REBUILDABLE, Persistence},
     range::NameBounds,
     txn::{FencePosition, Step, TxnBody},
 };

@@ -2,6 +2,9 @@
 //!
 //! A cluster with an anchor can lose its tree, so it refuses such operations outside the subtrees
 //! that the application can rebuild (docs/design/anchor.md, "What may be stored").
+//!
+//! The ACL of a creation from a ZooKeeper client does not count, because its locks give their
+//! default ACL to their empty parents. For a sequential znode, the parent must be listed.
 
 use super::{Acl, Grant, Op, Principal, Rights};
 

@@ -5,9 +5,17 @@
 mod key;
 mod subtrees;
 
-use std::{borrow::Borrow, fmt, ops::Range, str, sync::Arc};
+use std::{
+    borrow::{Borrow, Cow},
+    fmt,
+    ops::Range,
+    str,
+    sync::Arc,
+};
 
 use thiserror::Error;
+
+use crate::base::collections::Key;
 
 pub(crate) use self::subtrees::SubtreeRoots;
 
@@ -23,6 +31,14 @@ pub(crate) use self::subtrees::SubtreeRoots;
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(Arc<str>);
+
+impl Key for Path {
+    type Repr = Self;
+
+    fn repr(&self) -> Cow<'_, Self> {
+        Cow::Borrowed(self)
+    }
+}
 
 impl Path {
     /// The maximum length of a path, in bytes.

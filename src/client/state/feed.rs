@@ -6,6 +6,9 @@
 //! newest change of each path, and only while a follower has yet to read it.
 //!
 //! The *version* of a feed is the number of transactions that it has recorded.
+//!
+//! After a change, the host wakes only the handles that were up to date, because an earlier change
+//! has woken all others.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -17,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::{
     base::{
+        collections::{SlabMap, SlabSet},
         id::Zxid,
         op::{Content, EventKind},
         path::Path,
@@ -54,7 +58,7 @@ struct Inbox {
     /// created at a later version.
     newest_position: u64,
     /// The followers that have seen the current version, and may be waiting for the next.
-    waiting: BTreeMap<u64, Notify>,
+    waiting: SlabMap<u64, Notify>,
 }
 
 /// The changes that one follower has taken from the inbox, and that others have yet to read.
@@ -65,9 +69,9 @@ struct Journal {
     /// An index of `changes` by their versions.
     by_version: BTreeSet<(u64, Path)>,
     /// The position of each follower, by its id.
-    positions: BTreeMap<u64, u64>,
+    positions: SlabMap<u64, u64>,
     /// The same as `positions`, as pairs of a position and an id.
-    by_position: BTreeSet<(u64, u64)>,
+    by_position: SlabSet<(u64, u64)>,
 }
 
 /// The newest change of one path.

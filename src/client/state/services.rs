@@ -5,7 +5,6 @@
 //! share.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicUsize, Ordering},
@@ -15,7 +14,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Completion, Error};
+use crate::{
+    base::collections::SlabMap,
+    client::{Completion, Error},
+};
 
 /// A service, as the layers below it see it.
 pub(crate) trait Shutdown: Send + Sync {
@@ -50,7 +52,7 @@ pub(crate) struct Closing {
 pub(crate) struct Services {
     /// The services by their ids. The references are weak, so that dropping a service's last handle
     /// closes it.
-    pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
+    pub(in crate::client) open: Mutex<SlabMap<u64, Weak<dyn Shutdown>>>,
     /// Held while the services are closed, so that a concurrent stop waits for that.
     pub(in crate::client) stop_lock: Mutex<()>,
     /// The number of shutdowns in progress. A shutdown of the host itself is never subtracted.

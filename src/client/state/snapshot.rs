@@ -1,4 +1,8 @@
 //! The znodes from which a follower starts (docs/design/service.md, "Followers").
+//!
+//! On a member, a large snapshot begins as a view of the whole tree, which the reader walks on its
+//! own thread. If nobody reads, the host copies the subtree out of that view in steps, so that the
+//! view does not keep old values alive.
 
 use std::sync::{Arc, Weak};
 

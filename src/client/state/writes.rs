@@ -7,7 +7,6 @@
 //! turn.
 
 use std::{
-    collections::BTreeMap,
     mem,
     sync::{Arc, Weak},
     task::Waker,
@@ -16,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    base::op::Txn,
+    base::{collections::SlabMap, op::Txn},
     client::state::session::SessionCell,
     core::session::{Error, NodeGone, written::Written},
     sys::task::HostSignal,
@@ -75,7 +74,7 @@ pub(crate) struct WriteQueues {
 #[derive(Default)]
 struct QueuesState {
     /// The queues by the id of their service. The flag tells whether the queue is in `woken`.
-    listed: BTreeMap<u64, (Arc<dyn WriteQueue>, bool)>,
+    listed: SlabMap<u64, (Arc<dyn WriteQueue>, bool)>,
     /// The queues that must be advanced, in the order in which they were woken. Some may have been
     /// removed since.
     woken: Vec<u64>,

@@ -105,9 +105,9 @@ pub(crate) enum Command {
     /// Lets a keep-alive lower its session's TTL below the cluster's minimum
     /// (docs/design/sessions.md, "Short sessions").
     AllowShortSessions,
-    /// Changes or removes the cluster wait of automatic recovery (docs/design/recovery.md, "The
-    /// rules"). It is the only command of its entry, because it bypasses the buffer in which the
-    /// leader batches commands. That buffer is not proposed while the gate is closed.
+    /// Changes or removes the cluster wait of automatic recovery (docs/design/anchor.md, "Rules of
+    /// a recovery"). It is the only command of its entry, because it bypasses the buffer in which
+    /// the leader batches commands. That buffer is not proposed while the gate is closed.
     SetRecovery(Option<RecoveryWait>),
     /// Makes the members compare their state digests at an earlier entry
     /// (docs/design/divergence.md, "Comparing").

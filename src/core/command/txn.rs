@@ -294,6 +294,7 @@ pub(crate) fn list_from_proto(proto: proto::ListRecord) -> Result<List, CommandE
         with_count: proto.with_count,
         with_acl: false,
         selects_itself: false,
+        fill_blocks: 0,
         // Only the client enforces this limit, so it is not encoded.
         scan_limit: u32::MAX,
     })

@@ -1,6 +1,9 @@
 //! Longer election timeouts while votes take long (docs/design/elections.md, "Slow voters").
 //!
 //! The timeout is lengthened by not passing some ticks on to raft.
+//!
+//! An election that fails because of a split vote or a lost message causes no backoff. A longer
+//! wait would not help in those cases, and would only prolong the outage.
 
 /// The additional time that a node without a leader waits in a term. The node replaces this with a
 /// new value whenever it knows a leader.

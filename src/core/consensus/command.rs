@@ -307,10 +307,9 @@ impl Consensus {
         }
         if !self.is_transferring() {
             // raft gives up a transfer after an election timeout, which is too short on a long
-            // link. `grace` therefore holds raft's timer at zero for twice the target's lag: once
-            // for the remaining entries, and once for the target's campaign. The lag is the age of
-            // the oldest entry that the target lacks. It counts only up to a limit, because the
-            // leader accepts no writes meanwhile.
+            // link. `grace` therefore holds raft's timer at zero for twice the target's lag, which
+            // is the age of the oldest entry that the target lacks. The lag counts only up to a
+            // limit, because the leader accepts no writes meanwhile.
             let lag_ticks_max = 2 * self.options.election_ticks;
             let lag_ticks = self.lag_ticks(to).unwrap_or(0).min(lag_ticks_max);
             self.grace.extend(2 * lag_ticks);

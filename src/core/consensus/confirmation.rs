@@ -1,5 +1,5 @@
 //! The content of a membership entry: a change, a confirmation for a tie-break, or both
-//! (docs/design/tie-break.md, "The rules").
+//! (docs/design/anchor.md, "Rules of a tie-break").
 //!
 //! A confirmation travels in a membership entry because raft then orders it like a change of the
 //! voters: a leader proposes such an entry only after it has applied all earlier ones.

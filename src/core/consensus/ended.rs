@@ -99,4 +99,4 @@ impl fmt::Display for SafetyViolation {
 
 /// The remedy for every fault that leaves the local log untrustworthy.
 const REJOIN: &str =
-    "this member must rejoin empty under a new id (see \"Damaged stores\" in docs/storage.md)";
+    "this member must rejoin empty under a new id (see \"Damaged stores\" in docs/operating.md)";

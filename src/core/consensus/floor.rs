@@ -1,10 +1,14 @@
 //! The floor, below which a log must not lead: the latest commit that the anchor's record names
-//! (docs/design/tie-break.md, "Copies and rollbacks").
+//! (docs/design/anchor.md, "Copies and rollbacks").
 //!
 //! Raft elects only a member that has every committed entry, so this rule prevents no election
 //! between intact stores. It stops copied and rolled-back stores, which describe an earlier
 //! membership and could form a quorum of it. For example, a store from a time when its member was
 //! the only voter would be a quorum by itself.
+//!
+//! Each process remembers the highest floor that it has read, so a deletion of the record does not
+//! lift the rule. The floor also keeps the loser of a tie-break from forming a quorum with a copy,
+//! once the record no longer has the confirmed offer.
 
 use raft::eraftpb::MessageType;
 

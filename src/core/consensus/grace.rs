@@ -16,11 +16,13 @@ pub(super) struct Grace {
     /// The role to which the ticks belong.
     role: RaftRole,
     ticks_left: u32,
+    /// The target of the present transfer, once it has been told to campaign.
+    campaigner: Option<NodeId>,
 }
 
 impl Default for Grace {
     fn default() -> Self {
-        Self { term: 0, role: RaftRole::Follower, ticks_left: 0 }
+        Self { term: 0, role: RaftRole::Follower, ticks_left: 0, campaigner: None }
     }
 }
 
@@ -57,8 +59,10 @@ impl Consensus {
         }
     }
 
-    /// Starts the grace period of a new candidate or leader. Runs after each call into raft.
+    /// Starts the grace period of a new candidate or leader, or that for the campaign of a
+    /// transfer's target. Runs after each call into raft.
     pub(super) fn settle_grace(&mut self) {
+        self.await_campaign();
         let term = self.term();
         let role = self.role();
         if term == self.grace.term && role == self.grace.role {
@@ -71,6 +75,20 @@ impl Consensus {
             RaftRole::Candidate | RaftRole::Leader => self.options.election_ticks / 2,
             RaftRole::Follower | RaftRole::PreCandidate => 0,
         };
-        self.grace = Grace { term, role, ticks_left };
+        self.grace = Grace { term, role, ticks_left, campaigner: None };
+    }
+
+    /// Restarts the timer of a transfer when raft tells its target to campaign, which it does as
+    /// soon as the target has the whole log. If the leader accepted a write before the request for
+    /// its vote arrives, that request would depose it, and the target would lose the election.
+    fn await_campaign(&mut self) {
+        let target = self.raw.raft.lead_transferee.and_then(NodeId::new);
+        let campaigner = target.filter(|target| {
+            self.progress(*target).is_some_and(|progress| progress.matched == self.last_index())
+        });
+        if campaigner.is_some() && campaigner != self.grace.campaigner {
+            self.grace.extend(self.options.election_ticks / 2);
+        }
+        self.grace.campaigner = campaigner;
     }
 }

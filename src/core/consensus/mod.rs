@@ -27,6 +27,10 @@
 //!   (H20).
 //! - A fault in the local state stops consensus permanently, with a typed reason. So does any
 //!   remaining panic in raft, which is caught.
+//!
+//! After an ambiguous truncation of its log, a member does not wait for an election: once it has
+//! caught up with the old leader, it moves to the next term by itself, which forces one. It may
+//! still vote for the old leader, which has every entry that the member has acknowledged.
 
 mod appends;
 mod backoff;
@@ -95,7 +99,8 @@ pub(crate) use self::{
     output::RaftWrite,
     status::{RaftRole, Replication},
     tie_break::Partner,
-    validate::{Rejected, asks_for_vote, is_transfer},
+    validate::Rejected,
+    validate::{asks_for_vote, is_transfer},
 };
 
 /// The Raft state machine of one member.
@@ -144,6 +149,8 @@ pub(crate) struct Consensus {
     /// `Some` while this follower suspects that its leader has died, because of a closed
     /// connection.
     suspicion: Option<Suspicion>,
+    /// See [`is_starting`](Self::is_starting).
+    is_starting: bool,
     /// The state by which one of two voters may go on without the other.
     tie_break: TieBreak,
     /// The latest committed entry that the anchor's record names. A log that ends before that entry
@@ -220,6 +227,7 @@ impl Consensus {
             congested: BTreeSet::new(),
             needed_after: 0,
             suspicion: None,
+            is_starting: true,
             tie_break: TieBreak::default(),
             floor: Commit::default(),
             ignored_pre_vote: None,

@@ -1,5 +1,15 @@
 //! Limits the copies of a large append to a peer that is being probed (docs/design/raft.md, "Lost
 //! appends").
+//!
+//! Even the copies that this limit allows can keep a short queue in the network full forever. A
+//! connection that has lost many pieces of one split frame therefore counts as *congested* for a
+//! while. Its window can then fall to one message, and all but small probes are repeated only once
+//! per election timeout.
+//!
+//! These limits apply only to congested connections, because most other losses come from a
+//! reconnect, after which the limits would needlessly slow down the catch-up. The detection is not
+//! exact: a connection that breaks in the middle of a burst also loses many pieces, and so gets the
+//! stricter limits although its queue is not short.
 
 use raft::{
     ProgressState,

@@ -1,13 +1,16 @@
 //! Early elections after the connection from the leader has closed (docs/design/elections.md, "A
-//! closed connection").
+//! closed connection"), and when a cluster starts.
 
 use raft::eraftpb::MessageType;
 
-use crate::{base::id::NodeId, core::wire::RaftMessage};
+use crate::{
+    base::{collections, id::NodeId},
+    core::wire::RaftMessage,
+};
 
 use super::{Consensus, RaftRole, command::CampaignError};
 
-/// The state of a follower that has forgotten its leader. It ends when the term changes, when a
+/// The state of a follower without a leader to wait for. It ends when the term changes, when a
 /// leader is known again, or after two election timeouts.
 pub(super) struct Suspicion {
     term: u64,
@@ -30,8 +33,27 @@ impl Consensus {
         // raft ignores requests for votes while it knows a leader.
         self.raw.raft.leader_id = raft::INVALID_ID;
         let voters = self.raw.store().members().voters.iter().copied().filter_map(NodeId::new);
-        let mut successors: Vec<NodeId> = voters.filter(|id| *id != peer).collect();
-        successors.sort_unstable();
+        self.begin_suspicion(voters.filter(|id| *id != peer).collect());
+    }
+
+    /// Returns whether this node has neither known a leader nor suspected that there is none, since
+    /// it was opened.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting
+    }
+
+    /// Reports that the `present` voters are a quorum, and that none has shown itself as the leader
+    /// since this node was opened. They campaign in turn. A leader that does exist stays, because
+    /// it and its followers ignore the pre-votes.
+    pub(crate) fn suspect_no_leader(&mut self, present: Vec<NodeId>) {
+        self.is_starting = false;
+        if self.role() == RaftRole::Follower {
+            self.begin_suspicion(present);
+        }
+    }
+
+    fn begin_suspicion(&mut self, mut successors: Vec<NodeId>) {
+        collections::sort(&mut successors);
         let is_due = successors.first() == Some(&self.id);
         self.suspicion = Some(Suspicion { term: self.term(), successors, ticks: 0, is_due });
     }
@@ -104,6 +126,7 @@ impl Consensus {
     /// Ends the suspicion if a leader is known again or an election has begun. Runs after each call
     /// into raft.
     pub(super) fn settle_suspicion(&mut self) {
+        self.is_starting = self.is_starting && self.leader().is_none();
         let Some(suspicion) = &self.suspicion else {
             return;
         };

@@ -1,4 +1,5 @@
-//! The rules by which one of two voters goes on alone (docs/design/tie-break.md, "The rules").
+//! The rules by which one of two voters goes on alone (docs/design/anchor.md, "Rules of a
+//! tie-break").
 //!
 //! This file decides which process may use a win, and when. The code that runs the node claims the
 //! offer, and reports a win here. The winner *overrules* its partner: it tells raft that the
@@ -6,6 +7,10 @@
 //!
 //! None of this state is saved. No rule here depends on time, so a wrong suspicion only demotes a
 //! healthy voter.
+//!
+//! A restart voids the confirmation and the win, because the new process is not named. That also
+//! covers a member that has truncated a damaged end of its log. A named process has acknowledged
+//! every committed entry, so it never catches up from a snapshot.
 
 use bytes::Bytes;
 use raft::{

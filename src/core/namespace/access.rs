@@ -3,11 +3,13 @@
 //! An open ACL is not stored, so `None` stands for it. Any other ACL is *restrictive*. `who` is
 //! always the set of identities whose permissions are checked.
 
-use std::{cell::OnceCell, collections::BTreeMap, mem, sync::Arc};
+use std::cell::OnceCell;
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use crate::{
     base::{
-        id::{SessionId, Zxid},
+        id::SessionId,
+        id::Zxid,
         mutant::Mutant,
         op::{Acl, Detail, EventKind, Identities, OpError, Outcome, Rights, Stat},
         path::Path,

@@ -200,7 +200,9 @@ impl super::View {
     }
 
     /// Returns the positions that this cluster has inherited and not used yet, by their keys.
-    pub(crate) fn inherited_positions(&self) -> std::collections::BTreeMap<u64, StoredPosition> {
+    pub(crate) fn inherited_positions(
+        &self,
+    ) -> crate::base::collections::SlabMap<u64, StoredPosition> {
         let positions = self.tree().inherited_positions();
         positions.into_iter().map(|position| (position.key, position)).collect()
     }

@@ -8,6 +8,10 @@
 //! Members of different releases compare their digests. A field that a later release has added is
 //! therefore hashed only if it is in use, which it never is while a member of an earlier release
 //! may run.
+//!
+//! The hash of a change in the history covers the znode as it was before the change. The znode
+//! after the change is already covered: by the next change of that znode if there is one, and
+//! otherwise by the tree.
 
 use std::num::NonZeroU64;
 

@@ -3,6 +3,9 @@
 //!
 //! The leader proposes each expiry and reaping, and applying the command checks it again
 //! (docs/design/sessions.md, "Expiry").
+//!
+//! The check in a `ReapNode` command includes the margin of one tick, because the znode may have
+//! got a new deadline from a write that the leader had not applied when it proposed the removal.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Transaction execution: checks the guards, then applies the operations atomically at one zxid
 //! (docs/design/tree.md, "One transaction").
 
+mod deletion;
 mod lifetimes;
 
 use std::time::Duration;
@@ -11,8 +12,8 @@ use crate::{
         id::{LeaseId, Zxid},
         mutant::Mutant,
         op::{
-            Acl, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName,
-            List, Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
+            Acl, Check, CreateMode, Field, Guard, Identities, Lifetime, LimitName, List, Op,
+            OpError, Outcome, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
         },
         path::{Path, PathPrefix},
         time::as_micros,
@@ -22,6 +23,7 @@ use crate::{
         access::Actor,
         history::Change,
         list::{SKIPPED_NODES_MAX, SKIPS_PER_NODE},
+        look_ahead::{PATHS_AHEAD, first_lookup},
         numbering::Numbering,
         positions::deleted_schedules,
         put::ParentBudget,
@@ -203,6 +205,11 @@ impl<'a> Run<'a> {
         let mut bytes = 0;
         let max = results_bytes_max(&self.state.parameters);
         for (index, step) in (0..).zip(steps) {
+            // The first steps were prefetched with the command.
+            if index > 0 && (index as usize).is_multiple_of(PATHS_AHEAD) {
+                let later = steps[index as usize..].iter().take(PATHS_AHEAD);
+                self.state.tree.look_ahead_at(later.filter_map(|step| first_lookup(&step.op)));
+            }
             let result = self.step(step);
             let result =
                 result.map_err(|cause| OpError::InTxn { index, cause: Box::new(cause) })?;
@@ -539,12 +546,6 @@ impl<'a> Run<'a> {
         Ok(created)
     }
 
-    fn delete(&mut self, path: &Path, version: Option<u64>) -> Result<Outcome, OpError> {
-        let deleted = self.state.tree.delete(path, version, &self.actor.who, self.at)?;
-        self.disown(&deleted.1);
-        Ok(self.record_write(deleted))
-    }
-
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
         // These are the cluster's limits, with the TTL capped if automatic recovery is on.
@@ -573,68 +574,6 @@ impl<'a> Run<'a> {
         }
         self.wrote = true;
         Ok(Outcome::Revoked { lease, nodes })
-    }
-
-    fn delete_tree(&mut self, path: &Path) -> Result<Outcome, OpError> {
-        let tree = &mut self.state.tree;
-        let who = &self.actor.who;
-        let positions =
-            if self.at.rules.deletes_positions { tree.positions_within(path) } else { Vec::new() };
-        let changes = match tree.delete_tree(path, self.nodes_left, who, self.at) {
-            // A schedule that has not started in this tree consists only of its position.
-            Err(OpError::NoNode { .. }) if !positions.is_empty() => {
-                tree.require_delete_of_missing(path, who)?;
-                Vec::new()
-            }
-            deleted => deleted.map_err(|error| self.with_txn_limit(error))?,
-        };
-        let nodes = changes.len() as u64;
-        self.nodes_left -= nodes;
-        for change in changes {
-            if !Mutant::TreeStaysOwned.active() {
-                self.disown(&change);
-            }
-            self.record_write((Outcome::Deleted, change));
-        }
-        self.delete_positions(positions);
-        Ok(Outcome::DeletedTree { nodes })
-    }
-
-    /// Deletes inherited positions, from which deleted schedules would otherwise continue. A tree
-    /// has few, so they are not charged to `nodes_left`.
-    fn delete_positions(&mut self, keys: Vec<u64>) {
-        for key in keys {
-            if let Some(change) = self.state.tree.delete_position(key, self.at) {
-                self.record_write((Outcome::Deleted, change));
-            }
-        }
-    }
-
-    fn delete_range(&mut self, range: &ChildRange) -> Result<Outcome, OpError> {
-        let max = range.limit.map_or(u64::MAX, u64::from).min(self.nodes_left);
-        let plan = self.state.tree.plan_range(range, max, &self.actor.who)?;
-        // A range without a limit is deleted completely or not at all.
-        if plan.more && range.limit.is_none() {
-            return Err(self.too_many_nodes());
-        }
-        let nodes = plan.paths.len() as u64;
-        // The plan lists children before their parents, so it has also visited the ancestors of its
-        // last znode, which are not deleted. Those are charged only after the planning, so that a
-        // deletion in steps removes at least one znode however deep the tree is.
-        self.nodes_left = self.nodes_left.saturating_sub(nodes + plan.ancestors);
-        for path in plan.paths {
-            let change = self.state.tree.remove_leaf(path, self.at);
-            self.disown(&change);
-            self.record_write((Outcome::Deleted, change));
-        }
-        Ok(Outcome::DeletedRange { nodes, more: plan.more })
-    }
-
-    /// Removes a deleted ephemeral znode from the set of its session or lease.
-    fn disown(&mut self, change: &Change) {
-        if let Some(owner) = change.before.as_ref().and_then(|value| value.owner) {
-            self.state.sessions.disown(owner, change.path.as_str());
-        }
     }
 
     /// Records the change of a write, and passes its outcome through.

@@ -24,6 +24,7 @@ use crate::{
     core::namespace::{
         access::StoredAcl,
         digest::{self, Sum},
+        look_ahead::PATHS_AHEAD,
         quota::Metered,
         znode::{Listing, Value},
     },
@@ -159,6 +160,9 @@ impl History {
             trimmed(self.forget(oldest));
             // A watch must never get a part of a transaction, so the rest of it goes too.
             while self.changes.front().is_some_and(|change| change.zxid == self.floor) {
+                if self.changes.len().is_multiple_of(PATHS_AHEAD) {
+                    self.look_ahead(PATHS_AHEAD);
+                }
                 let Some(change) = self.changes.pop_front() else {
                     return;
                 };

@@ -51,8 +51,9 @@ impl Tree {
     ///
     /// Unreadable children are listed by name only, and only for `Children::All`. The page ends
     /// after `limit` children, before a child other than the first would exceed
-    /// [`List::BYTES_MAX`], or after [`LOOKS_MAX`] children were examined. If `progress`
-    /// pauses it earlier, continue it after [`Page::resume`].
+    /// [`List::BYTES_MAX`], or after [`LOOKS_MAX`] children were examined.
+    /// [`List::fill_bytes`] extends these bounds. If `progress` pauses the page earlier,
+    /// continue it after [`Page::resume`].
     pub(super) fn visit_page(
         &self,
         parent: &Znode,
@@ -69,8 +70,11 @@ impl Tree {
         let mut cursor = Cursor::new(self, parent, list, may_read);
         // The next page resumes after the last znode that was examined, even if it was skipped.
         let mut last = list.after.clone().unwrap_or_default();
+        let bytes_max = List::BYTES_MAX.max(list.fill_bytes());
         let has_next = loop {
-            let is_full = progress.added == list.limit_in_force() || progress.looks == LOOKS_MAX;
+            let is_at_limit =
+                progress.added >= list.limit_in_force() || progress.looks >= LOOKS_MAX;
+            let is_full = is_at_limit && progress.work() >= list.fill_bytes();
             progress.is_paused = !is_full && progress.pause_at == Some(progress.looks);
             if progress.is_paused {
                 break true;
@@ -83,7 +87,7 @@ impl Tree {
             }
             if let Some(child) = cursor.visit() {
                 // The first child is added whatever its size, or the list would never get past it.
-                if progress.added > 0 && progress.bytes + child.bytes() > List::BYTES_MAX {
+                if progress.added > 0 && progress.bytes + child.bytes() > bytes_max {
                     break true;
                 }
                 add(&child);

@@ -5,7 +5,10 @@
 
 use crate::{
     base::op::Op,
-    core::{command::Command, namespace::Namespace},
+    core::{
+        command::Command,
+        namespace::{Namespace, tree::Tree},
+    },
 };
 
 impl Namespace {
@@ -22,7 +25,18 @@ impl Namespace {
             };
             txn.into_iter().flat_map(|txn| txn.ops()).filter_map(first_lookup).chain(reaped)
         });
-        // Any further znodes would be evicted from the CPU cache before they are used.
+        let count = self.state.tree.look_ahead_at(paths);
+        if count > 1 {
+            // Each new change pushes about one old change out of the history.
+            self.state.history.look_ahead(count);
+        }
+    }
+}
+
+impl Tree {
+    /// Prefetches the znodes at the first of `paths`, and returns their number. Any further ones
+    /// would be evicted from the CPU cache before they are used.
+    pub(super) fn look_ahead_at<'a>(&self, paths: impl Iterator<Item = &'a str>) -> usize {
         let mut ahead = [""; PATHS_AHEAD];
         let mut count = 0;
         for (slot, path) in ahead.iter_mut().zip(paths) {
@@ -31,15 +45,24 @@ impl Namespace {
         }
         // A single lookup has nothing to overlap with.
         if count > 1 {
-            self.state.tree.look_ahead(&ahead[..count]);
-            // Each new change pushes about one old change out of the history.
-            self.state.history.look_ahead(count);
+            self.look_ahead(&ahead[..count]);
         }
+        count
+    }
+
+    /// Prefetches the children of `parent` that have the first of `names`.
+    pub(super) fn look_ahead_below(&self, parent: &str, names: &mut dyn Iterator<Item = &str>) {
+        // The paths share one allocation. None has a null character.
+        let mut paths = String::new();
+        for name in names.take(PATHS_AHEAD) {
+            paths.extend([parent.trim_end_matches('/'), "/", name, "\0"]);
+        }
+        self.look_ahead_at(paths.split_terminator('\0'));
     }
 }
 
 /// Returns the path whose lookup is the most likely to miss the cache when `op` is applied.
-fn first_lookup(op: &Op) -> Option<&str> {
+pub(super) fn first_lookup(op: &Op) -> Option<&str> {
     match op {
         Op::Set { path, .. }
         | Op::Put { path, .. }

@@ -61,11 +61,6 @@ impl Names {
         self.count
     }
 
-    pub(super) fn last(&self) -> Option<&str> {
-        let run = self.rest.get_max().map_or(&self.first, |(_, run)| run);
-        run.split_terminator('/').next_back()
-    }
-
     /// Returns the names from `start`, in order.
     pub(super) fn from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
         self.runs_from(start).flat_map(|run| run.split_terminator('/'))
@@ -140,6 +135,46 @@ impl Names {
     }
 }
 
+/// Builds [`Names`] from names in ascending order, without copying a run for each.
+#[derive(Default)]
+pub(super) struct NamesBuilder {
+    names: Names,
+    /// The run that has the latest name.
+    run: String,
+    /// The offset of that name.
+    last: usize,
+}
+
+impl NamesBuilder {
+    /// Appends a name. Returns `false` if it does not sort after the previous one.
+    pub(super) fn push(&mut self, name: &str) -> bool {
+        if let Some(last) = self.run[self.last..].strip_suffix('/') {
+            if last >= name {
+                return false;
+            }
+            if self.run.len() + name.len() >= RUN_BYTES_MAX {
+                self.end_run();
+            }
+        }
+        self.last = self.run.len();
+        self.run.extend([name, "/"]);
+        self.names.count += 1;
+        true
+    }
+
+    pub(super) fn finish(mut self) -> Names {
+        self.end_run();
+        self.names
+    }
+
+    fn end_run(&mut self) {
+        let first = self.run.split('/').next().unwrap_or_default();
+        let key = (!self.names.first.is_empty()).then(|| Arc::from(first));
+        self.names.put(key, &self.run);
+        self.run.clear();
+    }
+}
+
 /// Returns the offset of `name` in `run`, or the offset at which to insert it as an error.
 fn search(run: &str, name: &str) -> Result<usize, usize> {
     let run = run.as_bytes();
@@ -186,7 +221,6 @@ mod tests {
     /// Asserts that `names` has the same contents as `model`, by each way of reading it.
     fn same(names: &Names, model: &BTreeSet<String>) {
         assert_eq!(names.len(), model.len());
-        assert_eq!(names.last(), model.last().map(String::as_str));
         let all: Vec<&str> = names.from(Bound::Unbounded).collect();
         assert_eq!(all, model.iter().map(String::as_str).collect::<Vec<_>>());
         // Iterate run by run, as `Walk`, the traversal of a subtree, does.
@@ -196,6 +230,28 @@ mod tests {
             run = names.run_after(seen.last().copied().unwrap_or_default());
         }
         assert_eq!(seen, all);
+    }
+
+    #[test]
+    fn a_builder_takes_only_ascending_names_and_makes_a_set_that_can_change() {
+        let long = "z".repeat(2 * RUN_BYTES_MAX);
+        let mut model: BTreeSet<String> = (0..1_000).map(|n| n.to_string()).collect();
+        model.extend([format!("0{long}"), long]);
+        let mut builder = NamesBuilder::default();
+        for name in &model {
+            assert!(builder.push(name));
+            assert!(!builder.push(name) && !builder.push("0"));
+        }
+        let mut names = builder.finish();
+        same(&names, &model);
+        assert!(names.rest.values().all(|run| run.len() <= RUN_BYTES_MAX || run.contains('z')));
+        for n in (0..1_000).step_by(3) {
+            names.remove(&n.to_string());
+            model.remove(&n.to_string());
+            names.insert(&format!("{n}-"));
+            model.insert(format!("{n}-"));
+        }
+        same(&names, &model);
     }
 
     /// Inserts and removes names of all lengths in random order, and iterates from any position.

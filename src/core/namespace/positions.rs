@@ -3,6 +3,17 @@
 //!
 //! An inherited position waits in a reserved znode, which is named by its key, until the schedule
 //! starts again.
+//!
+//! An `Op::DeleteTree` of a path that does not exist still deletes the positions below it, and
+//! succeeds with a count of 0 znodes. It then needs the permission to delete children of the
+//! nearest existing znode, whose ACL the schedule would inherit. A position may be stored without
+//! its ancestors, and then only the schedule's own path reaches it.
+//!
+//! The deletion of a schedule's own znode deletes its position too. This covers the seconds before
+//! the Raft leader deletes a used position, and clients that delete a subtree znode by znode.
+//!
+//! The positions are part of a cluster's initial state, so no deletion can precede them. The next
+//! survey lacks the deleted position, which frees its place.
 
 use super::{
     history::Change,

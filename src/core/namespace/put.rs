@@ -2,6 +2,16 @@
 //!
 //! Such a put may create many znodes, but a single operation that fails must change nothing. All
 //! checks therefore run before the first znode is created.
+//!
+//! A short command with a deep path could create very many parents. Two limits therefore apply to
+//! the missing parents of all puts in a transaction: `Limits::subtree_nodes_max` bounds their
+//! number, together with the transaction's other work on many znodes, and
+//! `Txn::PARENT_PATH_BYTES_MAX` the total length of their paths.
+//!
+//! A transaction with `creates_parents` creates no parents if they exceed one of these limits, or
+//! below `/quorate`, where they would bypass the check of reserved paths at submission. A create
+//! with a missing parent then fails with `NoNode`, and the recipe creates the parents one by one.
+//! Every user of the flag needs this fallback, which is why the flag is not public.
 
 use crate::{
     base::{

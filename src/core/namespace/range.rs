@@ -1,11 +1,17 @@
 //! Selection of the znodes that the deletion of a range removes (docs/design/tree.md, "Ranges and
 //! leased puts").
+//!
+//! One step of a deletion with a limit may pass through ancestors that it does not delete. For
+//! example, with the limit 1, a step visits `a` and `a/b` in order to delete `a/b/c`. Visiting `a`
+//! and `a/b` is work too, and counts against `subtree_nodes_max`, but only for the later operations
+//! of the transaction. If the ancestors counted for the step itself, they could use up the whole
+//! allowance in a deep tree, and the deletion would never advance.
 
-use std::sync::Arc;
+use std::{ops::Bound, sync::Arc};
 
 use crate::{
     base::op::{ChildRange, Identities, NameBounds, OpError, Rights},
-    core::namespace::tree::Tree,
+    core::namespace::{look_ahead::PATHS_AHEAD, tree::Tree},
 };
 
 /// The first znodes of a range, in the order of their deletion.
@@ -65,6 +71,10 @@ impl Tree {
                 plan.paths.push(Arc::from(znode.path()));
                 continue;
             };
+            let is_due = plan.paths.len().is_multiple_of(PATHS_AHEAD);
+            if let (Some(all), true) = (znode.names(), is_due && znode.children() > 1) {
+                self.look_ahead_below(znode.path(), &mut all.from(Bound::Included(name)));
+            }
             let path = [znode.path().trim_end_matches('/'), "/", name].concat();
             self.require_delete_below(&range.path, &path, who)?;
             // Counting before the permission is checked would reveal the size of a protected znode.

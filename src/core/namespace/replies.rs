@@ -1,5 +1,9 @@
 //! The replies that a session caches until its client acknowledges them (docs/design/sessions.md,
 //! "Sequence numbers").
+//!
+//! A fingerprint costs 8 bytes for each cached reply. Only the member to which the session is
+//! attached checks the fingerprint, when it takes the request. The state machine need not check it
+//! again, because that member never sends two different commands with one number to the log.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -27,7 +27,7 @@ pub(crate) struct Ancestry {
     /// The number of leading `predecessors` whose tree the cluster continues, if it was founded
     /// with automatic recovery. The other predecessors are known only from the anchor's record. If
     /// that record was copied, their cluster may still run, and must not lose its clients to this
-    /// one (docs/design/recovery.md, "Copied records").
+    /// one (docs/design/anchor.md, "Recovery from a copied record").
     pub(crate) inherited: Option<u32>,
     /// The cluster wait, after which a successor may replace the cluster without an operator. Like
     /// `inherited`, it needs an anchor and the rules of 0.7.

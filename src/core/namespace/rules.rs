@@ -55,6 +55,9 @@ pub(super) struct Rules {
     pub(super) keeps_written_containers: bool,
     /// `Command::SetVoterList` has an effect.
     pub(super) has_voter_list: bool,
+    /// A session needs no permission to delete one of its ephemeral znodes, unless it is that of a
+    /// ZooKeeper client.
+    pub(super) owner_may_delete: bool,
 }
 
 impl Rules {
@@ -83,6 +86,7 @@ impl Rules {
             has_lasting_writes: release >= Release::V0_10,
             keeps_written_containers: release >= Release::V0_10,
             has_voter_list: release >= Release::V0_10,
+            owner_may_delete: release >= Release::V0_10,
         }
     }
 }

@@ -8,11 +8,19 @@
 //! replaced. Several snapshots can hold the same replaced data, which must count only once. Each
 //! change is therefore charged to the newest snapshot. When a snapshot is dropped, the next older
 //! one takes over the charge for the data that both held.
+//!
+//! The member drops all these views when it installs a snapshot, because each would then cost a
+//! whole copy of the tree.
+//!
+//! A client reports a scan that ends early, so that the member can drop its snapshot. The member
+//! ignores the report unless that connection has read from the snapshot, which after a failover can
+//! belong to other clients' scans. Snapshots also time out, because a client may have died.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use crate::{
     base::{
+        collections::SlabMap,
         id::{Lineage, Zxid},
         mutant::Mutant,
         op::{Acl, Identities, List, OpError, Page, Rights, Stat},
@@ -27,7 +35,7 @@ use crate::{
 /// The snapshots of the scans that are in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
-    snapshots: BTreeMap<Zxid, KeptSnapshot>,
+    snapshots: SlabMap<Zxid, KeptSnapshot>,
     /// The work since the last call of `take_read_bytes`, as the size of the pages that would take
     /// as long to read. The node charges it to the budget of its turn.
     read_bytes: usize,
@@ -54,7 +62,7 @@ struct KeptSnapshot {
     replaced_bytes: u64,
     /// The parts of `replaced_bytes` that earlier snapshots hold too. The key is the zxid of the
     /// earliest snapshot that holds the part.
-    shared_bytes: BTreeMap<Zxid, u64>,
+    shared_bytes: SlabMap<Zxid, u64>,
 }
 
 /// The name by which a page requests its snapshot.
@@ -238,7 +246,7 @@ impl Scans {
             read_at: Duration::ZERO,
             changes: 0,
             replaced_bytes: 0,
-            shared_bytes: BTreeMap::new(),
+            shared_bytes: SlabMap::new(),
         };
         for change in later() {
             snapshot.record(change, &self.snapshots);
@@ -273,7 +281,8 @@ impl Scans {
     /// Drops a snapshot that has been removed from `snapshots`. The next older snapshot is charged
     /// for the old values that both held.
     fn discard(&mut self, snapshot: KeptSnapshot) {
-        if let Some((_, previous)) = self.snapshots.range_mut(..snapshot.view.zxid()).next_back() {
+        let older = self.snapshots.range(..snapshot.view.zxid()).next_back().map(|(zxid, _)| *zxid);
+        if let Some(previous) = older.and_then(|zxid| self.snapshots.get_mut(&zxid)) {
             previous.changes += snapshot.changes;
             let zxid = previous.view.zxid();
             for (&earliest, &bytes) in snapshot.shared_bytes.range(..=zxid) {
@@ -358,7 +367,7 @@ impl KeptSnapshot {
     /// Accounts for a later change. If it replaced a value of this snapshot, the tree no longer
     /// shares that value. Those of the `others` that were taken after the value was written hold it
     /// too.
-    fn record(&mut self, change: &Change, others: &BTreeMap<Zxid, Self>) {
+    fn record(&mut self, change: &Change, others: &SlabMap<Zxid, Self>) {
         self.changes += 1;
         if let Some(value) = change.before.as_ref().filter(|value| value.mzxid <= self.view.zxid())
         {
@@ -492,6 +501,29 @@ mod tests {
         scans.clear();
         read(&namespace, &mut scans, Some(older));
         assert_eq!(charges(&scans), [1]);
+    }
+
+    #[test]
+    fn an_extended_page_goes_on_beyond_its_limits_up_to_its_own_size() {
+        let mut namespace = Namespace::new(parameters());
+        let mut scans = Scans::default();
+        for index in 0..50 {
+            put(&mut namespace, &mut scans, &format!("/{index:02}"));
+        }
+        // Each value has 100 kB. The last two lists end before the value that would be too much.
+        for (limit, fill_bytes, expected) in
+            [(2, 0, 2), (2, 256 << 10, 3), (0, 256 << 10, 10), (2, usize::MAX, 41)]
+        {
+            let mut list = List::of(Path::root()).with_data().limit(limit);
+            list.set_fill_bytes(fill_bytes);
+            let mut reader = PageReader::new(list, None);
+            let who = Identities::none();
+            let mut read = || scans.read(&namespace, &who, &mut reader, 7, Duration::ZERO).unwrap();
+            let (page, _) = std::iter::repeat_with(&mut read).flatten().next().unwrap();
+            let page = page.decode().unwrap();
+            assert_eq!(page.children.len(), expected);
+            assert_eq!(page.resume, Some(format!("{:02}", expected - 1)));
+        }
     }
 
     #[test]

@@ -5,6 +5,9 @@
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other. `ttl_counts` counts the sessions.
+//!
+//! A session becomes short through its keep-alives, so one that was opened before the cluster
+//! allowed short sessions can be shortened later without being replaced.
 
 use std::{ops::Bound, sync::Arc};
 

@@ -35,6 +35,16 @@ struct Slot {
     hash: u32,
 }
 
+/// Znodes that are collected for [`Table::fill`].
+#[derive(Default)]
+pub(super) struct Batch(Vec<Slot>);
+
+impl Batch {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
 impl Table {
     pub(super) fn new() -> Self {
         let buckets = Vector::unit(Bucket::new(Vec::new()));
@@ -53,6 +63,29 @@ impl Table {
         self.len += 1;
         if self.len > self.buckets.len() * FILL {
             self.split();
+        }
+    }
+
+    /// Adds a znode to `batch`, which must not have its path yet.
+    pub(super) fn collect(&self, batch: &mut Batch, znode: Znode) {
+        batch.0.push(Slot { hash: self.hash(znode.path_bytes()), znode: Some(znode) });
+    }
+
+    /// Fills an empty table. Unlike insertions, this allocates each bucket once, and in order.
+    pub(super) fn fill(&mut self, Batch(mut slots): Batch) {
+        debug_assert_eq!(self.len, 0, "the table must be empty");
+        self.len = slots.len();
+        let count = self.len.div_ceil(FILL).max(1);
+        slots.sort_unstable_by_key(|slot| {
+            (place(slot.hash, count) as u64) << 32 | u64::from(slot.hash)
+        });
+        let mut rest = &mut slots[..];
+        self.buckets.clear();
+        for index in 0..count {
+            let length = rest.iter().take_while(|slot| place(slot.hash, count) == index).count();
+            let (own, later) = rest.split_at_mut(length);
+            self.buckets.push_back(Bucket::taking(own));
+            rest = later;
         }
     }
 
@@ -131,22 +164,12 @@ impl Table {
         (hash ^ (hash >> 32)) as u32
     }
 
-    /// Returns the bucket index of a hash: its low bits, or one bit fewer if that bucket does not
-    /// exist yet.
-    fn place(&self, hash: u32) -> usize {
-        let count = self.buckets.len();
-        let hash = hash as usize;
-        let half = count.next_power_of_two() / 2;
-        let place = hash & (2 * half).saturating_sub(1);
-        if place < count { place } else { place - half }
-    }
-
     fn bucket(&self, hash: u32) -> &Bucket {
-        &self.buckets[self.place(hash)]
+        &self.buckets[place(hash, self.buckets.len())]
     }
 
     fn bucket_mut(&mut self, hash: u32) -> &mut Bucket {
-        let place = self.place(hash);
+        let place = place(hash, self.buckets.len());
         &mut self.buckets[place]
     }
 
@@ -180,14 +203,20 @@ impl Table {
 
 impl Bucket {
     /// Creates a bucket from sorted slots.
-    fn new(slots: Vec<Slot>) -> Self {
-        Self(slots.into_iter().chain(iter::repeat_n(Slot::FREE, ROOM)).collect())
+    fn new(mut slots: Vec<Slot>) -> Self {
+        Self::taking(&mut slots)
+    }
+
+    /// Like [`new`](Self::new), and leaves `slots` free.
+    fn taking(slots: &mut [Slot]) -> Self {
+        let length = slots.len() + ROOM;
+        Self((0..length).map(|at| slots.get_mut(at).map_or(Slot::FREE, Slot::take)).collect())
     }
 
     fn insert(&mut self, hash: u32, znode: Znode) {
         // The bucket is full, so it is allocated again with `ROOM` free slots.
         if self.0.last().is_some_and(|slot| slot.znode.is_some()) {
-            *self = Self::new(self.slots_mut().iter_mut().map(Slot::take).collect());
+            *self = Self::taking(self.slots_mut());
         }
         let at = self.first_from(hash);
         let slots = &mut self.slots_mut()[at..];
@@ -239,6 +268,14 @@ impl Slot {
     }
 }
 
+/// Returns the index of a hash among `count` buckets: its low bits, or one bit fewer if that bucket
+/// does not exist yet.
+fn place(hash: u32, count: usize) -> usize {
+    let half = count.next_power_of_two() / 2;
+    let place = hash as usize & (2 * half).saturating_sub(1);
+    if place < count { place } else { place - half }
+}
+
 /// The average number of znodes per bucket above which the table grows.
 const FILL: usize = 16;
 /// The number of slots by which a full bucket grows. It is small, because free slots add to the
@@ -268,6 +305,27 @@ mod tests {
         for (hash, path) in &all {
             let at = bucket.find(*hash, path.as_bytes()).expect("it is there");
             assert_eq!(bucket.0[at].znode.as_ref().map(|it| it.path()), Some(&path[..]));
+        }
+    }
+
+    #[test]
+    fn a_filled_table_finds_its_znodes_and_can_grow_and_shrink() {
+        for count in [0, 1, 16, 17, 48, 1_000] {
+            let paths: Vec<String> = (0..2 * count).map(|n| format!("/{n}")).collect();
+            let (first, second) = paths.split_at(count);
+            let mut table = Table::new();
+            let mut batch = Batch::default();
+            for path in first {
+                table.collect(&mut batch, znode(path));
+            }
+            table.fill(batch);
+            assert_eq!(table.len(), count);
+            assert!(first.iter().all(|path| table.get(path).is_some()));
+            for path in second {
+                assert!(table.get(path).is_none());
+                table.insert(znode(path));
+            }
+            assert!(paths.iter().all(|path| table.remove(path).is_some()));
         }
     }
 

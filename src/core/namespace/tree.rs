@@ -35,7 +35,7 @@ use crate::{
         history::{Change, Parent},
         numbering::Numbering,
         quota::{self, Metered},
-        table::Table,
+        table::{Batch, Table},
         walk::Walk,
         weight::Weight,
         znode::{Attributes, DataWrite, Listing, Stamp, Value, Znode},
@@ -105,18 +105,35 @@ impl Tree {
 
     /// Inserts the root, or a znode that its parent already lists. Returns the hash of its path.
     pub(super) fn place(&mut self, znode: Znode) -> u64 {
+        let hash = self.index(&znode);
+        self.nodes.insert(znode);
+        hash
+    }
+
+    /// Like [`place`](Self::place), but lookups miss the znode until [`fill`](Self::fill).
+    pub(super) fn place_later(&mut self, batch: &mut Batch, znode: Znode) {
+        self.index(&znode);
+        self.nodes.collect(batch, znode);
+    }
+
+    /// Completes a tree whose znodes are all in `batch`.
+    pub(super) fn fill(&mut self, batch: Batch) {
+        self.nodes.fill(batch);
+    }
+
+    /// Adds a znode to the indexes and the totals. Returns the hash of its path.
+    fn index(&mut self, znode: &Znode) -> u64 {
         let path = znode.path();
-        if let Some(deadline) = self.deadlines.of(&znode) {
+        if let Some(deadline) = self.deadlines.of(znode) {
             self.deadlines.insert(deadline, Arc::from(path));
         }
         if is_schedule(znode.data()) {
             self.schedules.insert(Arc::from(path));
         }
         let hash = digest::of_path(path);
-        self.sum.add(digest::of_znode(hash, &znode));
+        self.sum.add(digest::of_znode(hash, znode));
         self.sum.add(digest::of_data(hash, znode.payload()));
         self.weight.change(Some(&znode.value), None);
-        self.nodes.insert(znode);
         hash
     }
 
@@ -246,7 +263,8 @@ impl Tree {
         Ok((Outcome::Set { stat }, change.with_hash(hash, [znode_hash, data_hash])))
     }
 
-    /// Deletes a childless znode and removes it from its parent's children.
+    /// Deletes a childless znode and removes it from its parent's children. The caller has checked
+    /// the permission, and `who` only limits the details of an error.
     pub(super) fn delete(
         &mut self,
         path: &Path,
@@ -257,8 +275,6 @@ impl Tree {
         if path.is_root() {
             return Err(OpError::Root);
         }
-        // Check the permission first, so that the error does not reveal whether the znode exists.
-        self.require_delete(path.as_str(), who)?;
         let znode = self.existing(path)?;
         znode.check_version(path, version, who)?;
         if znode.children() > 0 {

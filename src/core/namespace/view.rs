@@ -2,6 +2,11 @@
 //!
 //! A *historical* view has been rewound to an earlier zxid, and also checks the ACLs of the current
 //! tree (docs/design/watches.md, "Who may learn of a change").
+//!
+//! A view of the past shows a znode only if the client could read it at the view's zxid, and can
+//! read it now if the same znode still exists. `Op::PutLeased` moves a znode to another lease by
+//! deleting and creating it, so an ACL that is set after the move does not hide the changes before
+//! the move.
 
 use std::{fmt, ops::Bound, sync::Arc};
 
@@ -254,6 +259,14 @@ impl View {
     pub fn list(&self, list: &List) -> Result<Page, OpError> {
         let parent = self.readable(&list.path)?;
         Ok(self.tree.list(parent, list, &|path, znode| self.may_read(path, znode)))
+    }
+
+    /// Returns the names of all children of `path` in byte order, and its stat.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn names(&self, path: &Path) -> Result<(impl Iterator<Item = &str>, Stat), OpError> {
+        let parent = self.readable(path)?;
+        let names = parent.names().into_iter().flat_map(|names| names.from(Bound::Unbounded));
+        Ok((names, parent.stat()))
     }
 
     /// Returns the path, data and stat of the znode at `root` and of its descendants, each after

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::core::namespace::{tree::Tree, znode::Znode};
+use crate::core::namespace::{look_ahead::PATHS_AHEAD, tree::Tree, znode::Znode};
 
 /// A cursor in a tree, which must not change during the traversal.
 ///
@@ -28,6 +28,9 @@ struct Level {
     /// The offset of the next name in `run`. `last` is that of the previous name.
     next: usize,
     last: usize,
+    /// The number of further names whose znodes were prefetched. Without that, a traversal of a
+    /// large tree spends most of its time waiting for one cache miss after another.
+    prefetched: usize,
 }
 
 impl Walk {
@@ -49,9 +52,11 @@ impl Walk {
                 if level.parent_len > 1 {
                     self.path.push('/');
                 }
-                if level.next == 0 {
-                    prefetch(tree, &self.path, rest);
+                if level.prefetched == 0 {
+                    tree.look_ahead_below(&self.path, &mut rest.split_terminator('/'));
+                    level.prefetched = PATHS_AHEAD;
                 }
+                level.prefetched -= 1;
                 self.path.push_str(&rest[..length]);
                 level.last = level.next;
                 level.next += length + 1;
@@ -62,7 +67,7 @@ impl Walk {
             // The run is used up. Its last name leads to the next run, if there is one.
             let last = level.run[level.last..].trim_end_matches('/');
             match tree.get(&self.path)?.names()?.run_after(last) {
-                Some(run) => (level.run, level.next, level.last) = (Arc::clone(run), 0, 0),
+                Some(run) => *level = Level::new(level.parent_len, run),
                 None => drop(self.levels.pop()),
             }
         }
@@ -71,16 +76,13 @@ impl Walk {
     /// Makes the children of `znode`, whose path is `self.path`, the next ones to visit.
     fn enter(&mut self, znode: &Znode) {
         if let Some(names) = znode.names().filter(|names| names.len() > 0) {
-            let parent_len = self.path.len();
-            let run = Arc::clone(names.first_run());
-            self.levels.push(Level { parent_len, run, next: 0, last: 0 });
+            self.levels.push(Level::new(self.path.len(), names.first_run()));
         }
     }
 }
 
-/// Prefetches the znodes of a run of names. Otherwise a traversal of a large tree spends most of
-/// its time waiting for one cache miss after another.
-fn prefetch(tree: &Tree, prefix: &str, run: &str) {
-    let paths: Vec<_> = run.split_terminator('/').map(|name| [prefix, name].concat()).collect();
-    tree.look_ahead(&paths.iter().map(String::as_str).collect::<Vec<_>>());
+impl Level {
+    fn new(parent_len: usize, run: &Arc<str>) -> Self {
+        Self { parent_len, run: Arc::clone(run), next: 0, last: 0, prefetched: 0 }
+    }
 }

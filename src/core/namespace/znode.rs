@@ -145,6 +145,11 @@ impl Znode {
         self.family_mut().names.insert(name);
     }
 
+    /// Replaces the names of all children.
+    pub(super) fn set_children(&mut self, names: Names) {
+        self.family_mut().names = names;
+    }
+
     /// Removes the name of a child.
     pub(super) fn remove_child(&mut self, name: &str) {
         self.family_mut().names.remove(name);

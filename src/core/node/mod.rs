@@ -145,11 +145,11 @@ pub(crate) use reporting::certificates::CertificateExpiry;
 pub(crate) use reporting::elections::ELECTION_TAG;
 #[cfg(feature = "driver")]
 pub(crate) use reporting::elections::Election;
-pub(crate) use run_loop::replay::ReplayBacklog;
-pub use run_loop::{
-    open::OpenError,
-    ready::{Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write},
+pub use run_loop::open::OpenError;
+pub use run_loop::ready::{
+    Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
 };
+pub(crate) use run_loop::replay::ReplayBacklog;
 pub use snapshot::transfer::Image;
 
 // These are public in the module `status`.
@@ -185,30 +185,32 @@ use crate::{
         namespace::{Namespace, Past, Scans, View},
         node::{
             admission::Admission,
-            cluster::{
-                fragments::Fragments, full_disks::FullDisks, heard::PeerActivity,
-                membership::Membership, numbered::Addressing, order::Order, owner::OwnerInput,
-                releases::Releases, ties::Ties,
-            },
+            cluster::fragments::Fragments,
+            cluster::full_disks::FullDisks,
+            cluster::heard::PeerActivity,
+            cluster::membership::Membership,
+            cluster::numbered::Addressing,
+            cluster::order::Order,
+            cluster::owner::OwnerInput,
+            cluster::releases::Releases,
+            cluster::ties::Ties,
             invariants::LogEnd,
-            replication::{
-                commit_progress::CommitProgress, entries::Unapplied, leader::Leadership,
-                log::AppliedLog, promises::Promises,
-            },
-            reporting::{mistakes::Mistakes, readiness::Freshness},
-            requests::{
-                claims::Claims,
-                early::EarlyRequests,
-                following::Following,
-                pending::{PendingCommands, refuse_if},
-                reads::Reads,
-                watches::Watches,
-            },
-            run_loop::{
-                clock::{NodeClock, TickSchedule},
-                disk::DiskWrites,
-                drain::Drain,
-            },
+            replication::commit_progress::CommitProgress,
+            replication::entries::Unapplied,
+            replication::leader::Leadership,
+            replication::log::AppliedLog,
+            replication::promises::Promises,
+            reporting::mistakes::Mistakes,
+            reporting::readiness::Freshness,
+            requests::claims::Claims,
+            requests::early::EarlyRequests,
+            requests::following::Following,
+            requests::pending::{PendingCommands, refuse_if},
+            requests::reads::Reads,
+            requests::watches::Watches,
+            run_loop::clock::{NodeClock, TickSchedule},
+            run_loop::disk::DiskWrites,
+            run_loop::drain::Drain,
             snapshot::transfer::Transfers,
             verification::integrity::Integrity,
         },
@@ -417,6 +419,7 @@ impl Node {
         if !self.admission.takes_part_in_raft() || self.is_stopped_or_quarantined() {
             return;
         }
+        self.elect_first_leader();
         // A sole voter has no leader to wait for, so it need not wait for the election timeout.
         let has_campaigned =
             self.admission_context().elects_itself() && self.consensus.campaign().is_ok();
@@ -516,6 +519,12 @@ impl Node {
     /// Reports the transport's connections to the other members, for [`status`](Self::status).
     pub fn set_peers(&mut self, peers: BTreeMap<NodeId, Peer>) {
         self.peers = peers;
+    }
+
+    /// Returns the Raft leader, at less cost than [`status`](Self::status).
+    #[cfg(feature = "driver")]
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
+        self.consensus.leader()
     }
 
     /// Reports the problems of the transport, for [`status`](Self::status).

@@ -13,6 +13,53 @@
 ///
 /// With `Curator`, a lock at `/locks/a` contends with Curator's `InterProcessMutex("/locks/a")`.
 /// With `Kazoo`, it contends with kazoo's `client.Lock("/locks/a")`.
+///
+/// # Sharing a path
+///
+/// The calls in each row share one queue if they use the same path:
+///
+/// | quorate | Curator | kazoo, with `Layout::Kazoo` |
+/// |---|---|---|
+/// | `with_lock` | `InterProcessMutex`, `LeaderSelector` | `Lock` |
+/// | `lead` | `LeaderLatch` | `Election` |
+/// | `semaphore` | `InterProcessSemaphoreV2` | `Semaphore` |
+/// | `read_lock`, `write_lock` | `InterProcessReadWriteLock` | `ReadLock`, `WriteLock` |
+///
+/// Each of these mistakes can result in two holders:
+///
+/// - **Sharing a path with both Curator and kazoo.** Curator treats every child of the path as a
+///   contender, but sorts names in kazoo's layout incorrectly. Every child must be in Curator's
+///   layout.
+/// - **Using kazoo beside quorate's default layout**, which is Curator's. kazoo then ignores the
+///   other contenders, unless its `Lock` gets `extra_lock_patterns=("-lock-",)`, or `("-latch-",)`
+///   for `lead`.
+/// - **Using `with_lock` on the path of Curator's read-write lock**, which ignores the znode of
+///   `with_lock`. Use `write_lock`.
+/// - **Giving Curator's semaphore another limit than quorate's.** Curator does not store its limit,
+///   so nothing detects the difference.
+/// - **Downgrading a write lock in Curator 5.4 or earlier**, which lets a waiting writer in beside
+///   the reader (CURATOR-621).
+///
+/// With an anchor, kazoo's `Semaphore` needs a rebuildable subtree, because it stores its limit as
+/// a value. quorate is tested against Curator 5.4, kazoo 2.11 and the `zookeeper-client` crate.
+///
+/// # Unused paths
+///
+/// A kazoo recipe creates its path only once, and raises `NoNodeError` if that is deleted later.
+/// With `Layout::Kazoo`, a service therefore creates persistent paths, as kazoo does. **If you lock
+/// a new name in each request, delete those paths yourself.** Such a path already exists, so store
+/// a value there with `Service::update`: `Service::create` returns `false`.
+///
+/// In the default layout, a path is a container, as Curator expects. kazoo can still be given a
+/// container as its path: in the default layout with `extra_lock_patterns`, or in either layout if
+/// quorate created that znode as an ancestor of another lock's path. Before kazoo uses such a path,
+/// make it persistent with `service.put(path, "")`.
+///
+/// # Fencing tokens
+///
+/// A holder's token is the zxid that created its znode (`czxid`), whichever library created it. In
+/// kazoo, that is `zk.exists(lock.path + "/" + lock.node).czxid`. To fence a write to the tree, a
+/// ZooKeeper client sends it in a `multi` with a `check` of its own znode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 #[non_exhaustive]
 pub enum Layout {

@@ -3,14 +3,20 @@
 //! The initial content and the events of each transaction replace the [`Base`] of their
 //! watch, on the member when they are sent, and on the client when they arrive. Edits name the
 //! zxid of their base, so the client notices if the two differ.
+//!
+//! The link rebuilds the whole value, so no other layer sees edits. If the link cannot apply the
+//! edits to its previous value, it leaves the member, and resumes the watch on the next one. The
+//! member sends the whole value if it has no previous one for this connection, or if edits would
+//! save little or take too long to compute.
 
-use std::{collections::BTreeMap, io::BufRead};
+use std::io::BufRead;
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::{ServerPayload, ZnodeEntry};
 use crate::base::{
+    collections::SlabMap,
     cost::{self, Unit},
     id::Zxid,
     item::put_delimited,
@@ -23,7 +29,7 @@ use crate::base::{
 pub(super) struct EditEncoder {
     /// The base of each watch that takes edits, by number. It is `None` if the last data is
     /// unsuitable, or there was no room for it.
-    bases: BTreeMap<u64, Option<Base>>,
+    bases: SlabMap<u64, Option<Base>>,
     /// The size of the data in `bases`.
     base_bytes: usize,
     /// The full size of the values that were sent as edits since the client last moved its receive

@@ -8,10 +8,14 @@ use crate::{
 };
 #[cfg(feature = "driver")]
 use crate::{
-    base::id::{Secret, Zxid},
-    base::op::EventList,
-    core::namespace::View,
-    core::request::{Access, Attachment},
+    base::{
+        id::{Secret, Zxid},
+        op::EventList,
+    },
+    core::{
+        namespace::View,
+        request::{Access, Attachment},
+    },
 };
 
 /// The server of a session's requests: a node in this process, or a link to a remote one.

@@ -153,7 +153,7 @@ pub enum SubmitError {
     #[error(transparent)]
     Limits(#[from] ConfigError),
     /// The request requires a later release than the one whose rules are active in the cluster.
-    /// [Finish the upgrade](crate::manual::upgrading#finishing-an-upgrade).
+    /// [Finish the upgrade](crate::manual::operating#finishing-an-upgrade).
     #[error(
         "the request needs the rules of release {needed}, which are not active yet{}",
         upgrade_remedy(held_back_by)

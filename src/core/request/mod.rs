@@ -22,6 +22,7 @@ use thiserror::Error;
 
 use crate::{
     base::{
+        collections::NumericKey,
         config::Limits,
         id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
         op::{
@@ -49,9 +50,21 @@ pub use load::{ClientKind, ClientLoad, ClientLoads, Load};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub(crate) u64);
 
+impl NumericKey for Ticket {
+    fn number(&self) -> u64 {
+        self.0
+    }
+}
+
 /// The id of a watch. Unique within one boot of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WatchId(pub(crate) u64);
+
+impl NumericKey for WatchId {
+    fn number(&self) -> u64 {
+        self.0
+    }
+}
 
 /// A command to be replicated by the cluster.
 #[derive(Clone, PartialEq, Debug)]

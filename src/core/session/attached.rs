@@ -1,11 +1,10 @@
 //! The sessions that are attached through one endpoint: their owners, the sequence numbers of their
 //! writes, and their keep-alives (docs/design/sessions.md, "Sequence numbers").
+//!
+//! A member holds back a session whose reply window is full. A keep-alive is therefore sent early,
+//! to acknowledge replies, once 128 KiB of them have arrived since the writes in flight were sent.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    mem,
-    time::Duration,
-};
+use std::{collections::HashMap, mem, time::Duration};
 
 use foldhash::fast::FixedState;
 use slog::Logger;
@@ -13,6 +12,7 @@ use slog::Logger;
 use crate::{
     base::{
         collections,
+        collections::{SlabMap, SlabSet},
         id::{LeaseId, SessionId},
         mutant::Mutant,
     },
@@ -46,7 +46,7 @@ pub(crate) struct Sessions<O: SessionOwner> {
     /// The due time of the next keep-alive of each local session and lease. The lease is `None` for
     /// the session itself. Another session has an entry only to retry a keep-alive that was
     /// refused.
-    keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
+    keep_alives: SlabSet<(Duration, SessionId, Option<LeaseId>)>,
 }
 
 struct AttachedSession<O: SessionOwner> {
@@ -68,7 +68,7 @@ struct AttachedSession<O: SessionOwner> {
     timed_out_writes: u8,
     /// The due time of its entry in `Sessions::keep_alives`, if it has one.
     keep_alive_at: Option<Duration>,
-    leases: BTreeMap<LeaseId, KeptLease<O::Lease>>,
+    leases: SlabMap<LeaseId, KeptLease<O::Lease>>,
     /// Set while the session has a longer TTL than it has asked for.
     shortening: Option<Shortening>,
     owner: O,
@@ -98,7 +98,7 @@ pub(crate) struct SessionWrite {
 
 impl<O: SessionOwner> Default for Sessions<O> {
     fn default() -> Self {
-        Self { attached: HashMap::default(), keep_alives: BTreeSet::new() }
+        Self { attached: HashMap::default(), keep_alives: SlabSet::new() }
     }
 }
 
@@ -117,7 +117,7 @@ impl<O: SessionOwner> Sessions<O> {
             unacknowledged_bytes: 0,
             timed_out_writes: 0,
             keep_alive_at: None,
-            leases: BTreeMap::new(),
+            leases: SlabMap::new(),
             shortening: None,
             owner,
         };

@@ -78,9 +78,9 @@ pub enum Error {
         /// The failed fencing guard, if the cluster refused the write.
         cause: Option<Box<OpError>>,
     },
-    /// The job has finished, but the cluster refused to release its lock or leadership, usually
-    /// because an ACL denies `DELETE`. The lock or leadership stays taken until that permission is
-    /// granted or the session ends; the release is retried every 5 s.
+    /// The job has finished, but the cluster refused to release its lock or leadership. An ACL that
+    /// denies `DELETE` has that effect until the upgrade from 0.9 is finished. The claim stays
+    /// until the release succeeds or the session ends; the release is retried every 5 s.
     #[error(
         "the job finished, but the cluster refused to release its lock, which is retried \
          automatically: {0}"

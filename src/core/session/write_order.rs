@@ -5,13 +5,10 @@
 //! fails the writes that were sent behind the refused one with `Error::Withheld`. They have had no
 //! effect, and stay in the queue.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use crate::{
-    base::mutant::Mutant,
+    base::{collections::SlabMap, mutant::Mutant},
     core::{
         request::{RequestError, SubmitError},
         session::{Error, RETRY_DELAY, written::Written},
@@ -23,19 +20,16 @@ pub(crate) trait OrderedWrite {
     /// Returns whether the write may go on in the next session if its own has ended.
     fn outlives_session(&self) -> bool;
 
-    /// Returns whether another transaction may follow after the next one is applied. A write that
-    /// was sent behind it would overtake that step.
-    fn is_multi_step(&self) -> bool {
+    /// Returns whether the write must be sent again after `result`, although it may have been
+    /// applied.
+    fn is_repeated(&self, _result: &Result<Written, Error>) -> bool {
         false
     }
-
-    /// Moves to the step that follows `result`. Returns `false` if there is none.
-    fn advance(&mut self, result: &Result<Written, Error>) -> bool;
 }
 
 /// The unresolved writes of one client. Each has a *position*, which grows in call order.
 pub(crate) struct WriteOrder<W> {
-    writes: BTreeMap<u64, Queued<W>>,
+    writes: SlabMap<u64, Queued<W>>,
     /// The deadlines of the unresolved writes that have a timeout. They grow with the position.
     deadlines: VecDeque<Deadline>,
     /// The attempts whose result is not handled yet, including those whose write has timed out.
@@ -43,8 +37,7 @@ pub(crate) struct WriteOrder<W> {
     in_flight: VecDeque<Attempt>,
     /// The total size of those attempts.
     in_flight_bytes: usize,
-    /// Whether sending is suspended until no attempt is in flight. That follows a refusal, and a
-    /// step of a write that may need further steps.
+    /// Whether sending is suspended until no attempt is in flight. That follows a refusal.
     is_paused: bool,
     /// The number of times that [`WINDOW_WRITES`] is halved to get the current write window. Each
     /// attempt behind a refused one is wasted, so a refusal shrinks the window to one attempt, and
@@ -90,7 +83,7 @@ pub(crate) struct Resolved<W> {
 impl<W> Default for WriteOrder<W> {
     fn default() -> Self {
         Self {
-            writes: BTreeMap::new(),
+            writes: SlabMap::new(),
             deadlines: VecDeque::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -188,7 +181,6 @@ impl<W: OrderedWrite> WriteOrder<W> {
             "write {position} is sent behind a later one"
         );
         queued.is_in_flight = true;
-        self.is_paused = queued.write.is_multi_step();
         self.in_flight_bytes += bytes;
         self.in_flight.push_back(Attempt { position, bytes, result: None });
     }
@@ -214,8 +206,8 @@ impl<W: OrderedWrite> WriteOrder<W> {
         debug_assert!(before.is_none(), "write {position} has two results");
     }
 
-    /// Handles the results of the oldest attempts, until one resolves its write. The others move
-    /// their write to its next step, or make it wait for a retry.
+    /// Handles the results of the oldest attempts, until one resolves its write. The others make
+    /// their write wait for a retry.
     pub(crate) fn next_resolved(&mut self, now: impl Fn() -> Duration) -> Option<Resolved<W>> {
         while let Some(oldest) = self.in_flight.front_mut() {
             let result = oldest.result.take()?;
@@ -253,11 +245,11 @@ impl<W: OrderedWrite> WriteOrder<W> {
         // The write has already been resolved if it has timed out, or its term was lost.
         let queued = self.writes.get_mut(&position)?;
         queued.is_in_flight = false;
-        // A withdrawn write gets neither a further step nor a retry.
+        // A withdrawn write gets no retry.
         if queued.is_withdrawn {
             return Some(self.resolve(position, result));
         }
-        if queued.write.advance(&result) {
+        if queued.write.is_repeated(&result) {
             return None;
         }
         match result {

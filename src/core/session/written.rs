@@ -18,7 +18,8 @@ use crate::{
 #[cfg_attr(not(feature = "driver"), allow(unreachable_pub, reason = "only handles return it"))]
 pub struct Written {
     /// The cluster's zxid after the write. A read on any member with
-    /// [`Consistency::AtLeast`](crate::core::request::Consistency::AtLeast) this zxid observes the write.
+    /// [`Consistency::AtLeast`](crate::core::request::Consistency::AtLeast) this zxid observes the
+    /// write.
     pub zxid: Zxid,
     /// The outcome of the operation.
     pub outcome: Outcome,

@@ -1,10 +1,16 @@
 //! The pieces of a frame that exceeds the transport's size limit, and their encoding
 //! (docs/design/frames.md, "Fragments").
 
+use std::borrow::Cow;
+
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{FRAME_BYTES_MAX, FrameError};
-use crate::base::config::FRAME_LIMIT_MIN;
+use crate::base::{
+    collections::{Key, Wide},
+    config::FRAME_LIMIT_MIN,
+    id::NodeId,
+};
 
 /// A message of the fragmentation protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +28,27 @@ pub(crate) struct Split {
     pub(crate) frame_bytes: usize,
     /// The size of each piece except the last.
     piece_bytes: usize,
+}
+
+impl Key for (NodeId, Split) {
+    type Repr = Wide;
+
+    fn repr(&self) -> Cow<'_, Wide> {
+        Cow::Owned((
+            self.0.as_u64(),
+            self.1.id,
+            self.1.frame_bytes as u64,
+            self.1.piece_bytes as u64,
+        ))
+    }
+}
+
+impl Key for (Split, u32) {
+    type Repr = Wide;
+
+    fn repr(&self) -> Cow<'_, Wide> {
+        Cow::Owned((self.0.id, self.0.frame_bytes as u64, self.0.piece_bytes as u64, self.1.into()))
+    }
 }
 
 impl Split {

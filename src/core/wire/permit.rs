@@ -1,5 +1,5 @@
 //! The parts of a read round that concern the leader's permit: its state, and the promises with
-//! which the voters extend it (docs/design/outage.md).
+//! which the voters extend it (docs/design/anchor.md, "Outages of the anchor").
 
 use std::time::Duration;
 

@@ -3,6 +3,10 @@
 //! The host submits each [`Job`] to its [`Disk`], and later takes the [`JobResult`]. A
 //! [`JobRunner`] owns the log and runs the jobs: within the host's turn, on a driver's disk thread
 //! (`queue`), or in closures that an executor runs (`spawned`).
+//!
+//! A write is *lone* if it has only entries, of up to 2 KiB, and at most seven frames and requests
+//! have arrived since the previous write. That write must also have been lone, recent and fast (1
+//! ms by default).
 
 mod queue;
 mod spawned;

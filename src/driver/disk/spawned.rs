@@ -8,6 +8,14 @@
 //! Invariants: at most one closure has the log. Only the host's thread spawns closures. The storage
 //! closes when the host is gone and its last closure has ended. That happens on the host's thread
 //! only if the executor refuses the closure that closes it.
+//!
+//! On the application's pool, a writer ends even if more writes have arrived, so that a busy host
+//! cannot starve the other hosts on that pool.
+//!
+//! The application may open the same storage again as soon as a host is gone. Dropping the host, or
+//! stopping its driver, therefore cancels the writes that have not begun (`ClosedFlag`). A write
+//! that has begun cannot be cancelled, so the log closes only when the host and all its disk jobs
+//! have ended.
 
 use std::{
     collections::VecDeque,

@@ -4,21 +4,36 @@
 //! delivered, or its handles are told that it is behind (`loading`).
 //!
 //! The member reports the changes that an ACL hides from a watch (`access`).
+//!
+//! A write costs one event for each group of followers whose path is at or above the written znode,
+//! whatever the number of handles.
+//!
+//! A new follower starts with a snapshot and a watch of its own. It cannot start from the copy of
+//! an older follower, which may have znodes that have since become unreadable. Once the new watch
+//! and the older one have both caught up and delivered the same transaction, they are at the same
+//! position. The watch with the newer snapshot is then cancelled, and its followers read the other
+//! feed.
+//!
+//! A follower is loaded after a linearizable read, which proves that the node has caught up. No
+//! such read completes during an outage. So if the node has no leader, but has caught up at some
+//! time since its start, the follower is loaded from the node's tree without the read. If a repair
+//! or a recovery replaces the node, existing followers keep their values until the new node has
+//! caught up.
+//!
+//! A watch gets no events for a znode while an ACL makes that znode unreadable, so the copy can
+//! become outdated. A follower therefore also watches ACL changes. The event of an ACL change that
+//! makes a znode readable carries the znode's data, which is enough to correct a single value. A
+//! subtree is loaded again.
 
 mod access;
 mod loading;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use self::access::{GroupAccess, Warnings};
 use crate::{
     base::{
-        collections::CollectOrdered,
+        collections::{self, SlabMap},
         cost::{self, Unit},
         id::Zxid,
         mutant::Mutant,
@@ -44,21 +59,21 @@ use crate::{
 pub(super) struct Follows {
     shared: Arc<Shared>,
     /// The groups by their ids. A group has the id of the cell that it has started with.
-    groups: BTreeMap<u64, Group>,
+    groups: SlabMap<u64, Group>,
     /// The path and id of each group.
     by_path: BTreeSet<(Path, u64)>,
     /// The group of each cell.
-    group_of: BTreeMap<u64, u64>,
+    group_of: SlabMap<u64, u64>,
     /// For each [selection](Group::selection), the newest recorded transaction and a group whose
     /// watch is exactly at that transaction. The next group that records it is merged with that
     /// group.
-    merge_targets: BTreeMap<u64, (Zxid, u64)>,
+    merge_targets: SlabMap<u64, (Zxid, u64)>,
     /// The linearizable reads in flight, each with the groups that are loaded after it.
-    barriers: BTreeMap<Ticket, Vec<u64>>,
+    barriers: SlabMap<Ticket, Vec<u64>>,
     /// Groups whose barrier or watch failed. They are retried at the next tick.
     retries: Vec<u64>,
     /// The groups that are to be loaded again, each with the due time.
-    reloads: BTreeMap<u64, Duration>,
+    reloads: SlabMap<u64, Duration>,
     /// The snapshots that still hold a view of the tree, oldest first.
     copies: Vec<UnfinishedCopy>,
     warnings: Warnings,
@@ -72,7 +87,7 @@ pub(super) struct Follows {
 /// The followers that share one watch.
 struct Group {
     /// The cells by their ids. Invariant: there is at least one.
-    cells: BTreeMap<u64, Arc<FollowedCell>>,
+    cells: SlabMap<u64, Arc<FollowedCell>>,
     /// Identifies the followed znodes. Groups have the same number if they have the same path,
     /// scope and identities, and only those can be merged.
     selection: u64,
@@ -97,13 +112,13 @@ impl Follows {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            groups: BTreeMap::new(),
+            groups: SlabMap::new(),
             by_path: BTreeSet::new(),
-            group_of: BTreeMap::new(),
-            merge_targets: BTreeMap::new(),
-            barriers: BTreeMap::new(),
+            group_of: SlabMap::new(),
+            merge_targets: SlabMap::new(),
+            barriers: SlabMap::new(),
             retries: Vec::new(),
-            reloads: BTreeMap::new(),
+            reloads: SlabMap::new(),
             copies: Vec::new(),
             warnings: Warnings::default(),
             pending_wakeups: Vec::new(),
@@ -212,7 +227,7 @@ impl Follows {
             // bounds the moves of cells, each of which keeps its previous feed until it is read: a
             // new follower never moves the cells of earlier ones.
             let mut ids = [id, *target];
-            ids.sort_unstable_by_key(|id| {
+            collections::sort_by_key(&mut ids, |id| {
                 (self.groups[id].feed.as_ref().map(|feed| feed.snapshot_zxid), *id)
             });
             let [older, newer] = ids;
@@ -362,7 +377,7 @@ impl Follows {
         cell.set_has_reports(false);
         let group = Group {
             access: GroupAccess::new(cell.denial()),
-            cells: std::iter::once((id, cell)).collect_map(),
+            cells: std::iter::once((id, cell)).collect(),
             selection,
             watch: None,
             feed: None,

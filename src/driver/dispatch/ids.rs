@@ -1,6 +1,11 @@
 //! Identifiers of the clients in other processes, which own requests, sessions and watches.
 
-use crate::base::flow::Source;
+use std::borrow::Cow;
+
+use crate::base::{
+    collections::{Key, Wide},
+    flow::Source,
+};
 
 /// A *connection*: a client in another process that this member serves.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -10,6 +15,14 @@ pub(crate) struct ConnectionId {
     pub(crate) queue: u64,
     /// The number of the client among those of that gateway or transport.
     pub(crate) number: u64,
+}
+
+impl Key for ConnectionId {
+    type Repr = Wide;
+
+    fn repr(&self) -> Cow<'_, Wide> {
+        Cow::Owned((self.protocol as u64, self.queue, self.number, 0))
+    }
 }
 
 /// The way in which a client in another process reaches this member.

@@ -118,6 +118,9 @@ impl HostBuilder {
     /// before you reopen it. With a [`transport`](Self::transport), only
     /// [`open_async`](Self::open_async) uses `spawn`, because a [`Driver`](crate::driver::Driver)
     /// has its own disk threads.
+    ///
+    /// Use this if disk commits take over 100 ms. A blocked loop resends lost messages too slowly,
+    /// so writes time out and locks are lost.
     #[doc(alias("spawn_blocking", "executor", "pool"))]
     pub fn disk_jobs(
         mut self,

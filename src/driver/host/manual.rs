@@ -1,5 +1,9 @@
 //! A host without a transport, whose messages the application sends and receives itself
 //! (docs/design/run-loop.md, "Manual hosts").
+//!
+//! A waker from `Host::set_waker` is armed at the end of each turn, and disarmed at the start of
+//! the next. Work that arrives during a turn therefore makes `Turn::timeout` zero, and costs no
+//! wake-up.
 
 use std::{
     future::Future,
@@ -17,7 +21,8 @@ use crate::{
     base::time::Now,
     client::Completion,
     core::node::{Ended, Message},
-    driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now, disk::Executor},
+    driver::disk::Executor,
+    driver::{Inbox, Transport, background::DISK_TIMEOUT, clock::simulated_now},
     sys::task::HostSignal,
 };
 
@@ -103,6 +108,58 @@ impl Host {
 
     /// Blocks until the host has work, at most for `timeout`. This is the blocking form of
     /// [`woken`](Self::woken).
+    ///
+    /// A game loop may sleep past [`Turn::timeout`], until it draws again. The thread that calls
+    /// `turn` must not block on a call, which would stop the turns. It polls its calls with
+    /// `try_take` after each turn, and any other future with `Client::poll`. In a job, use
+    /// `Service::sleep` as the timer.
+    ///
+    /// ```
+    /// use quorate::{ClusterId, Config, Host, NodeId, Service, store::MemoryStore};
+    ///
+    /// fn main() -> Result<(), Box<dyn std::error::Error>> {
+    ///     let id = NodeId::new(1).ok_or("an id must not be 0")?;
+    ///     let config = Config::founding(ClusterId::named("game"), id, [id]).found_at_once(true);
+    ///     let mut host = Host::builder(config.build()?).open(MemoryStore::new())?;
+    ///     let service = Service::new(host.client());
+    ///
+    ///     let mut call = service.put("/score", "1");
+    ///     let mut acquire = service.lock("/locks/map").acquire();
+    ///     let mut guard = None;
+    ///     let mut job = service.with_lock("/locks/save", |term| term.put("/save", "level 2"));
+    ///     let mut is_saved = false;
+    ///
+    ///     while !is_saved || guard.is_none() {
+    ///         let turn = host.turn(host.now());
+    ///         // Send `turn.messages` here.
+    ///         if let Some(ended) = turn.ended {
+    ///             return Err(ended.into());
+    ///         }
+    ///
+    ///         // A call yields its result once.
+    ///         if let Some(result) = call.try_take() {
+    ///             println!("the score is written: {result:?}");
+    ///         }
+    ///
+    ///         // Dropping the guard (`HeldLock`) releases the lock without blocking. Check it
+    ///         // before each piece of work that needs the lock.
+    ///         if let Some(lock) = acquire.try_take() {
+    ///             guard = Some(lock?);
+    ///         }
+    ///         if guard.as_ref().is_some_and(|lock| lock.term().is_held()) {
+    ///             println!("this server may change the map");
+    ///         }
+    ///
+    ///         // A job runs only while it is polled.
+    ///         if let Some(result) = job.try_take() {
+    ///             result??;
+    ///             is_saved = true;
+    ///         }
+    ///         host.wait(turn.timeout);
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn wait(&self, timeout: Duration) {
         self.shared.signal.wait_for_work(self.is_paused(), timeout);
     }

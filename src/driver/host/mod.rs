@@ -118,6 +118,8 @@ pub struct Host {
     next_scrub: Duration,
     /// The time at which the transport is next asked for the reachability of peers.
     next_peers_update: Duration,
+    /// The Raft leader at the last tick.
+    last_leader: Option<NodeId>,
     /// The transport's means to contact every address behind a member's DNS name, by which an empty
     /// node looks for an existing cluster.
     name_probes: Option<NameProbes>,

@@ -171,6 +171,7 @@ impl Host {
             outstanding_log_tasks: 0,
             next_scrub: Duration::ZERO,
             next_peers_update: Duration::ZERO,
+            last_leader: None,
             name_probes: made_for.name_probes,
             next_name_probes: Duration::ZERO,
             meter,

@@ -114,10 +114,15 @@ impl Host {
 
     /// Passes the state of the connections and the expiry of certificates to the node, if due.
     fn update_peers(&mut self, now: Duration) {
-        if now < self.next_peers_update {
+        // A cluster can serve within the first interval, and its status must then list the peers.
+        let leader = self.node.known_leader();
+        let has_new_leader = leader.is_some() && leader != self.last_leader;
+        self.last_leader = leader;
+        if now >= self.next_peers_update {
+            self.next_peers_update = now.saturating_add(PEERS_INTERVAL);
+        } else if !has_new_leader {
             return;
         }
-        self.next_peers_update = now.saturating_add(PEERS_INTERVAL);
 
         // If the transport names server numbers, one address can stand for several member ids.
         let mut peers = BTreeMap::new();

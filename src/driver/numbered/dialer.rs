@@ -2,6 +2,9 @@
 //!
 //! The addresses are *given* by the configuration, or *recorded* in the replicated state, which
 //! also lists the servers that have since joined or moved.
+//!
+//! The new id arrives in a refused handshake, which is not authenticated. The leader therefore also
+//! dials the new id, and waits for a complete handshake.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 

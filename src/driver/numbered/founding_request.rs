@@ -2,6 +2,9 @@
 //! (docs/design/storage.md, "Files").
 //!
 //! A request is removed before it is acted on, so it takes effect at most once.
+//!
+//! A member that has data removes the file too, and `quorate init` withdraws one that no member
+//! takes. ZooKeeper's marker, an empty file of the same name, follows the same rules.
 
 #![expect(clippy::disallowed_methods, reason = "the command writes to the real file system")]
 

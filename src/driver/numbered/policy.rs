@@ -3,6 +3,12 @@
 //! It adds observers, replaces the members of servers that have lost their stores, and rebuilds a
 //! cluster that was restored or imported on one server. Each step follows from the current state
 //! alone, so a new leader continues where the previous one stopped.
+//!
+//! A server that was removed and is added again also has a new id, and so looks like one that has
+//! lost its store. If `reconfig` adds it as an observer, a leader whose configuration lists it as a
+//! voter would promote it. `reconfig` therefore first adds the observer under a reserved member id,
+//! from which every later leader learns not to promote that server (`observer_marker` in
+//! `src/core/node/cluster/numbered.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -4,6 +4,10 @@
 //! The supervisor's *owner*, which is `quorate serve` or a host, opens the store and reports it
 //! with [`Supervisor::open`], runs the member, reports its status regularly, and reports its end.
 //! The supervisor answers each report with the next step, so the owner decides nothing by itself.
+//!
+//! An empty founder needs no new id if the cluster that it reaches has never used its first id. It
+//! joins under that id in two cases: the cluster is a restored one, or its bootstrap cannot have
+//! included this founder's store, for example because the lists of founders differ.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

@@ -22,8 +22,9 @@ use std::{
 
 use parking_lot::Mutex;
 
+pub(crate) use self::health::RESPONSE_TIMEOUT;
 pub use self::health::{Health, Unhealthy};
-pub(crate) use self::{health::RESPONSE_TIMEOUT, permission::Permission};
+pub(crate) use self::permission::Permission;
 use self::{
     shared_check::SharedCheck,
     stopping::{Remainder, StopRequest, Voters},

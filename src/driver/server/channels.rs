@@ -23,6 +23,7 @@ use super::route::Route;
 use crate::base::invariant::{SCAN_MAX, ensure};
 use crate::{
     base::{
+        collections::SlabMap,
         cost::{self, Spent, Unit},
         flow::TURN_WORK_MAX,
         mutant::Mutant,
@@ -56,7 +57,7 @@ pub(super) struct Channels {
     /// The queue of the node's responses. Each node gets a new one.
     queue: Arc<RemoteQueue>,
     /// The connections, by token.
-    connections: BTreeMap<u64, Connection>,
+    connections: SlabMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
     tokens: BTreeMap<(Arc<str>, u64), u64>,
     /// The connections that have new input or output, or sent data that is not acknowledged yet.
@@ -97,7 +98,7 @@ impl Channels {
             bytes_max,
             next_token: if Mutant::ReusesTokens.active() { 0 } else { nonce },
             queue: new_queue(),
-            connections: BTreeMap::new(),
+            connections: SlabMap::new(),
             tokens: BTreeMap::new(),
             active: BTreeSet::new(),
             first_unserved: 0,
@@ -354,9 +355,9 @@ impl Connection {
                 Err(_) => return false,
             };
             for message in ClientMessage::all(frame) {
-                let Ok(message) = message else { return false };
+                let Ok(mut message) = message else { return false };
                 // The backlog counts the unanswered requests, and `takes_more` limits their number.
-                self.backlog.received(&message);
+                self.backlog.received(&mut message);
                 events.push((token, ConnectionEvent::Message(Box::new(message))));
             }
         }

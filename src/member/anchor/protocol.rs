@@ -8,6 +8,12 @@
 //!
 //! `self.register` allows one write of the record after each read, and drops any other. A later
 //! turn then decides again.
+//!
+//! After a change of the members, the leader renews the record within a second, because new
+//! instances find the cluster at the recorded addresses. A learner renews the record only if the
+//! voters are half an interval late. A live cluster whose voters cannot use the anchor would
+//! otherwise look dead, and could be rescued. Learners read the record as often as voters, because
+//! they must then also write a deleted one again.
 
 mod departure;
 mod founding;

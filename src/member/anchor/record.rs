@@ -8,7 +8,8 @@ use thiserror::Error;
 use crate::{
     base::{
         collections::{CollectOrdered, SmallMap},
-        config::{MEMBERS_MAX, RecoveryWait, StoredPosition, address::is_address},
+        config::address::is_address,
+        config::{MEMBERS_MAX, RecoveryWait, StoredPosition},
         id::{Lineage, NodeId},
     },
     core::{
@@ -36,7 +37,7 @@ pub(crate) struct Record {
     /// place of the record's. `None` is endless.
     pub(crate) wait: Option<Duration>,
     /// The voters that may begin a recovery before `wait` has passed, with their shorter wait
-    /// (docs/design/outage.md).
+    /// (docs/design/anchor.md, "Outages of the anchor").
     pub(crate) listed: Option<ListedVoters>,
     /// The addresses of the instances that have data.
     pub(crate) members: Vec<String>,
@@ -66,7 +67,8 @@ pub(crate) struct Record {
     pub(crate) positions: Vec<StoredPosition>,
 }
 
-/// The permission for one of two voters to go on without the other (docs/design/tie-break.md).
+/// The permission for one of two voters to go on without the other (docs/design/anchor.md,
+/// "Tie-breaks").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Offer {
     pub(crate) id: OfferId,

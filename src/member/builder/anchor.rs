@@ -38,7 +38,7 @@ impl Builder {
     /// tokens and [ids](crate::service::Ids) keep growing.
     ///
     /// - The cluster [chooses its voters](crate::manual::anchors#limits). If one of two voters is
-    ///   lost, the anchor lets the other [go on alone](crate::manual::failures#two-replicas), with
+    ///   lost, the anchor lets the other [go on alone](crate::manual::anchors#two-replicas), with
     ///   its sessions and locks.
     /// - The first start waits for an existing cluster to appear, and a later one for the leases of
     ///   the previous cluster to expire. Calls allow for either wait: their timeout counts only
@@ -52,12 +52,20 @@ impl Builder {
     ///   [`leave_on_stop`](Self::leave_on_stop) replaces [the limits on the time to
     ///   leave](crate::manual::anchors#the-last-instance).
     /// - Schedules continue from one cluster to the next, even with an empty tree.
-    /// - [The longest TTL](crate::manual::deploying#the-longest-ttl) of a session or lease is lower
+    /// - [The longest TTL](crate::manual::anchors#limits) of a session or lease is lower
     ///   than without an anchor.
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
     ///
     /// [The manual](crate::manual::anchors) has the guarantees and their exceptions.
+    ///
+    /// Each instance reads the record every 5 s<!--=protocol::RENEWAL_INTERVAL-->, and one voter
+    /// renews it as often. After a scale to zero, the wait for the old leases continues across
+    /// restarts, provided that each process lives about 10 s. An instance that lacks the disk space
+    /// to found a cluster deletes its stores of earlier clusters. If that is not enough, another
+    /// instance becomes the founder. An instance that is made a learner twice within
+    /// 10 s<!--=RELAPSE--> because it lags must keep up for a minute<!--=PROBATION--> before it
+    /// votes again.
     ///
     /// ```no_run
     /// # use quorate::member::Anchor;
@@ -99,6 +107,56 @@ impl Builder {
     /// assert!(member.put("/last-invoiced", "17").wait().is_err());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    ///
+    /// # What needs no entry
+    ///
+    /// Empty znodes are allowed at any path, and may be read-only for everyone, or have the ACL
+    /// with which a ZooKeeper client creates them. A `put` counts as lasting even on an ephemeral
+    /// znode, because it would create one that is not. ZooKeeper clients get `NoAuth` for a refused
+    /// write.
+    ///
+    /// # Rebuilding a subtree
+    ///
+    /// The znode `/quorate/founded` holds the lineage of the cluster, a space, and the origin of
+    /// the tree: `empty` or `survivor`. Follow that znode to rebuild your subtrees. Set the ACL
+    /// before the values, which inherit it, and in the same transaction, so that no new cluster can
+    /// come between them:
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use quorate::tree::{Acl, Identities, Op, Txn};
+    /// use quorate::{Error, Member, Path, Service};
+    ///
+    /// /// Runs on every instance, so it must be harmless to repeat. `/cache` is a listed subtree.
+    /// async fn rebuild(member: &Member, acl: Acl) -> Result<(), Error> {
+    ///     let service = Service::new(member.client().with_identities(Identities::superuser()));
+    ///     let founded = service.follow("/quorate/founded").await?;
+    ///     let cache = Path::new("/cache")?;
+    ///     loop {
+    ///         let rates = "1.08"; // load them from your database
+    ///         let txn = Txn::all([
+    ///             // Znodes that other clients have written until now would keep their ACLs.
+    ///             Op::Put { path: cache.clone(), data: "".into() },
+    ///             Op::DeleteTree { path: cache.clone() },
+    ///             Op::Put { path: cache.clone(), data: "".into() },
+    ///             Op::SetAcl { path: cache.clone(), acl: acl.clone(), version: None },
+    ///             Op::Put { path: Path::new("/cache/rates")?, data: rates.into() },
+    ///         ]);
+    ///         match service.txn(txn).await {
+    ///             Ok(_) => drop(founded.changed().await?),
+    ///             Err(error) if error.is_transient() => {
+    ///                 service.sleep(Duration::from_secs(1)).await?;
+    ///             }
+    ///             Err(error) => return Err(error),
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// Until that transaction, any client may write there. With [`never_found`](Self::never_found),
+    /// an empty tree starts only when you ask for it, so you can block the clients first. ACLs that
+    /// separate tenants need `/` as a rebuildable subtree.
     pub fn rebuildable(mut self, subtrees: &[&str]) -> Self {
         self.rebuildable = Some(subtrees.iter().map(|&path| path.to_owned()).collect());
         self
@@ -109,7 +167,7 @@ impl Builder {
     /// [rescue](crate::Member::rescue) is needed.
     ///
     /// **The cluster then depends on the anchor.** It
-    /// [pauses](crate::manual::failures#outages-of-the-anchor) in an outage of the anchor, and
+    /// [pauses](crate::manual::anchors#outages-of-the-anchor) in an outage of the anchor, and
     /// resumes by itself afterwards. With two or more replicas,
     /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause, and with it the
     /// recovery from the loss of all voters.
@@ -124,9 +182,9 @@ impl Builder {
     ///   force.
     ///
     /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. It also
-    /// [limits](crate::manual::deploying#the-longest-ttl) TTLs. The start fails if `wait` is
+    /// [limits](crate::manual::anchors#limits) TTLs. The start fails if `wait` is
     /// outside its range, if there is no anchor, or if [`session_ttl`](Self::session_ttl) exceeds
-    /// the longest TTL. [The manual](crate::manual::failures#automatic-recovery) has the times of a
+    /// the longest TTL. [The manual](crate::manual::anchors#automatic-recovery) has the times of a
     /// recovery, and helps to choose.
     ///
     /// ```no_run
@@ -136,6 +194,33 @@ impl Builder {
     /// builder.anchor(lease, tokio::spawn, &[]).recover_after(Duration::from_secs(20))
     /// # }
     /// ```
+    ///
+    /// # A slow anchor
+    ///
+    /// A member drops a call to the anchor after 5 s<!--=register::CALL_TIMEOUT-->. Calls of up to
+    /// 3 s cause no pause, even during a rolling update, because the leader serves for longer after
+    /// each renewal while calls are slow. A recovery must wait for that time too, so it takes up to
+    /// about 30 s longer, plus the time of its own calls. A new instance joins within 10 s plus the
+    /// duration of 15 calls.
+    ///
+    /// If a change of this option lowers the longest TTL, an open session keeps the old TTL, and
+    /// delays a recovery by the excess. An instance whose options differ from the leader's says so
+    /// in `Health::warnings`.
+    ///
+    /// # What still needs an operator
+    ///
+    /// - No instance with data answers, and `never_found` is set. Run `quorate rescue
+    ///   --allow-empty`.
+    /// - Only new instances can use the anchor. Restore access for the instances with data, or stop
+    ///   them to give up the tree.
+    /// - No instance with data has the disk space to start a cluster from it. Free some space, or
+    ///   stop those instances to give up the tree.
+    /// - A survivor has stopped, because its disk was full during a recovery. Its store is kept.
+    ///   Free some space, or replace the survivor.
+    /// - The others wait for the founder of the new cluster, whose disk hangs. Stop that instance.
+    /// - The record is deleted, and the quorum is lost before the leader has renewed the recreated
+    ///   record. Rescue the cluster.
+    /// - The record is overwritten with that of another cluster. Delete the record.
     #[doc(alias = "auto_rescue", alias = "lease_duration")]
     pub fn recover_after(mut self, wait: Duration) -> Self {
         self.recover_after = Some(wait);
@@ -145,11 +230,12 @@ impl Builder {
     /// Keeps a cluster with [`recover_after`](Self::recover_after) serving through an outage of its
     /// [anchor](Self::anchor) that lasts up to `outage`. Default: zero, which adds nothing.
     ///
-    /// The cluster must have two or more voters, and keep them and its leader during the outage.
-    /// A leader ignores the option [just after a restart](crate::manual::failures#crash-loops).
+    /// The cluster must have two or more voters, and keep them and its leader during the outage. A
+    /// follower that freezes for a second deposes the leader of two replicas, but not of three. The
+    /// leader logs `the cluster runs without its anchor`, with the time of the coming pause.
     ///
     /// **If such a cluster loses all its voters at once, no new instance is ready for [longer than
-    /// `outage`](crate::manual::failures#the-price)**, so the whole service is down, unless an
+    /// `outage`](crate::manual::anchors#the-price)**, so the whole service is down, unless an
     /// operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a process allow
     /// for that delay before they time out. While the anchor works, this option delays neither an
     /// orderly stop, nor the recovery of a cluster that had a single replica, or in which at least
@@ -159,7 +245,7 @@ impl Builder {
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.
     ///
     /// `outage` is rounded up to whole seconds. The start fails if it exceeds one hour.
-    /// [The manual](crate::manual::failures#automatic-recovery) has the guarantees.
+    /// [The manual](crate::manual::anchors#automatic-recovery) has the guarantees.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -171,6 +257,21 @@ impl Builder {
     ///     .outlast_anchor_outage(Duration::from_secs(60))
     /// # }
     /// ```
+    ///
+    /// # The longer wait
+    ///
+    /// The wait applies whenever none of the voters that the record lists survives and can use the
+    /// anchor. It lasts at least `outage` plus 20 s<!--=OUTAGE_MARGIN--> plus the longest TTL, and
+    /// 2% more for clock drift. The log, `Health::ready` and `quorate status` say when it ends.
+    /// Note that `helm --wait` gives up after five minutes.
+    ///
+    /// # Crash loops
+    ///
+    /// A bad image can make every pod crash soon after it starts. If each return of their cluster
+    /// began the longer wait again, the pods of a fixed image might never recover it. A Raft leader
+    /// therefore ignores this option for 60 s<!--=PROBATION--> after a restart on an existing data
+    /// directory. With the Helm chart's defaults, a fixed pod then serves within 120 s of starting.
+    /// The tree may be empty, unless that pod has joined during one of the returns.
     #[doc(alias = "failsafe", alias = "grace_period")]
     pub fn outlast_anchor_outage(mut self, outage: Duration) -> Self {
         self.anchor_outage = outage;
@@ -186,6 +287,26 @@ impl Builder {
     /// zero then skips that wait, but **draining the node of a single replica starts an empty
     /// tree**. Schedules keep their positions and tokens keep growing either way, and an instance
     /// that has joined already still gets the tree.
+    ///
+    /// Without the wait and without open sessions, a `Recreate` update takes at most 5 s longer
+    /// than stopping and starting the pods. A stopping survivor then skips the recovery too, and
+    /// the restart after a failed liveness probe can cost a single replica its tree.
+    ///
+    /// # During the wait
+    ///
+    /// - Remote clients are served, so workers keep their locks. The cluster pauses if the anchor
+    ///   then fails for 2 s.
+    /// - Any stopping instance has 40 s<!--=departure::ordinary--> in all to hand over its vote and
+    ///   its tree, or five minutes<!--=departure::longest--> while a successor waits for the tree.
+    ///   The only survivor of a lost quorum uses those minutes to recover the cluster for the
+    ///   successor. `leave_on_stop` replaces both limits with its timeout.
+    /// - Without a successor, the instance closes the cluster, even with a full disk. The next
+    ///   cluster starts at once, or after the TTL of any session that was left open.
+    /// - Once its jobs have ended, the instance notes in the record that it is stopping. After a
+    ///   kill, the next cluster can therefore start, empty, within 10 s, plus the TTL of any open
+    ///   session and the delays of a slow anchor or disk. While a remote client is connected, allow
+    ///   3 s and the longest TTL in place of the TTL of its session. A spot machine's warning of 15
+    ///   s is thus enough if your jobs end in time.
     ///
     /// ```no_run
     /// # use quorate::member::{Anchor, Builder};

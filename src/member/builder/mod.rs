@@ -22,6 +22,7 @@ use super::{
     controller::Controller,
     data_dir::DataDir,
     directory::LOCATIONS_MAX,
+    founding_request::ask_to_found,
     instance::Instance,
     runtime::{Runtime, Signal},
     session_file,
@@ -74,13 +75,14 @@ impl Member {
     /// directories wait until one of them gets this request, which expires after ten minutes.
     ///
     /// Make this call once, when an operator asks for it. A program that makes it at every start
-    /// founds a [second cluster](crate::manual::split_brain) if its volumes are not mounted.
+    /// founds a [second cluster](crate::manual::operating#split-brain) if its volumes are not
+    /// mounted.
     ///
     /// Returns `false`, and has no effect, if the instance has data, has met a cluster, or lists no
-    /// founders.
+    /// founders. Blocks until the member has reported its status, for at most a second.
     #[doc(alias("init", "initialize", "bootstrap"))]
     pub fn found(&self) -> bool {
-        let is_taken = self.controller.lock().ask_to_found(self.clock.now().mono);
+        let is_taken = ask_to_found(&self.client, &self.controller, self.clock.now().mono);
         self.wake();
         is_taken
     }
@@ -216,6 +218,12 @@ impl Builder {
 impl Builder {
     /// Sets the data directory, which is created if necessary. A relative path is resolved once, by
     /// [`start`](Self::start). An instance that has lost its directory rejoins the cluster.
+    ///
+    /// The member touches only its own files, and moves a store that it stops using to a directory
+    /// `set-aside-N`. It keeps only the latest store of a member that has left or was removed, and
+    /// the latest of a cluster that was replaced through an anchor, so those need no cleanup. On
+    /// Unix, its files have no permissions for users other than the owner and the group. If it
+    /// warns that all users can read one, run `chmod -R o-rwx` on the directory.
     pub fn data(mut self, dir: impl Into<PathBuf>) -> Self {
         self.fs = Arc::new(OsFs);
         self.is_on_disk = true;
@@ -242,6 +250,11 @@ impl Builder {
     /// The cluster's first start needs a request, from `quorate init` or [`Member::found`].
     ///
     /// For a sole founder, port 0 stands for the port that this instance listens on.
+    ///
+    /// A bootstrap needs exactly one empty process at each address. No founder or seed may have
+    /// data or list different founders. The founders also listen for 3 s, and do not bootstrap if a
+    /// member of any cluster makes contact. Each bootstrap logs `bootstrapping a new cluster`, as a
+    /// warning if a configured address, which might have data, did not answer.
     #[doc(alias = "voters", alias = "initial_cluster")]
     pub fn founders<T: ToString>(mut self, places: impl IntoIterator<Item = T>) -> Self {
         self.founders = places.into_iter().map(|address| normalize(&address)).collect_set();
@@ -392,7 +405,7 @@ impl Builder {
     ///
     /// Use it for learners that always start with an empty directory. **Do not use it on
     /// founders**: if they all leave and return empty, they can cause
-    /// [split brain](crate::manual::split_brain).
+    /// [split brain](crate::manual::operating#split-brain).
     pub fn leave_on_stop(mut self, patience: Duration) -> Self {
         self.patience = Some(Patience::exactly(patience));
         self
@@ -402,7 +415,7 @@ impl Builder {
 /// # Failover
 impl Builder {
     /// Sets the TTL of this member's session. Default: 10 s. An anchor and `recover_after` narrow
-    /// [its range](crate::manual::deploying#the-longest-ttl).
+    /// [its range](crate::manual::anchors#limits).
     ///
     /// If the instance dies, others take over its leaderships and locks after this time. See
     /// [`Service::with_ttl`].
@@ -417,6 +430,32 @@ impl Builder {
     /// A short stall of the instance, the network or the disks then interrupts a healthy job, and
     /// every member syncs its disk more often. Read [the manual](crate::manual::jobs#fast-takeover)
     /// first. [`ConfigBuilder::fast_takeover`] has the details, and does the same for a `Host`.
+    ///
+    /// Every session opens with at least the cluster's minimum TTL. That first lease must be
+    /// honored, so a short TTL takes effect only after it. A short delay also ends registrations,
+    /// so make them on a second service from `Service::with_ttl`, whose writes are not ordered with
+    /// this one's.
+    ///
+    /// # The cost of a short TTL
+    ///
+    /// The delays in the manual are calculated: a session is renewed after a third of its TTL,
+    /// which leaves almost two thirds for a delay or an election. The syncs are the log entries
+    /// that `src/sim/tests/jobs/takeover.rs` counts in the simulator, with disks that sync in 5 ms.
+    /// In those tests, killing the Raft leader's process interrupts no job on other instances. The
+    /// jobs of a frozen or partitioned Raft leader move only after its replacement is elected.
+    ///
+    /// Renewals share the network with writes, so the cluster keeps its queues shorter while a
+    /// session has a short TTL. On simulated links of 100 Mbit/s, another `Service` can bulk-load
+    /// values of up to 200 kB without interrupting a job. Slower networks or larger values need a
+    /// longer TTL.
+    ///
+    /// # If the TTL is too short
+    ///
+    /// If renewals keep arriving after the lease has run out, as with a TTL of 500 ms and a round
+    /// trip of 300 ms, the instance falls back to a longer TTL in a new session. It then checks
+    /// once a minute<!--=LATENCY_CHECK_INTERVAL--> whether writes are fast again. If so, its next
+    /// session gets the configured TTL. The current session is shortened too, unless the fallback's
+    /// TTL exceeds the cluster's minimum.
     #[doc(alias = "short_ttl", alias = "failover_time")]
     pub fn fast_takeover(mut self, ttl: Duration) -> Self {
         self.fast_takeover = Some(ttl);

@@ -1,5 +1,11 @@
 //! The defense of a running cluster against copies of its members (docs/design/instances.md,
 //! "Copies").
+//!
+//! A member that has proof of a copy logs a warning, and tells the caller where the original runs.
+//! The caller warns too, but cannot simply believe the report. If the directories of a quorum were
+//! copied, the copies form a cluster of their own, and would tell an original that it is the copy.
+//! The caller therefore stops with `MemberError::Copy` only if it reaches no quorum and has had no
+//! leader since it started.
 
 use std::{mem, net::IpAddr, time::Duration};
 

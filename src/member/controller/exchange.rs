@@ -2,6 +2,11 @@
 //!
 //! A probe carries the [`Introduction`] of its sender, and the response that of its receiver. This
 //! file builds the introduction of this instance, and learns addresses from those of its peers.
+//!
+//! An instance uses no addresses from a peer of another lineage. A founder's member id is derived
+//! from the cluster name and its founder address, so two clusters with the same options have the
+//! same ids, possibly on different machines. A member's report of its own address overrides
+//! second-hand reports, and any report overrides the `MEMBERS` file.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,15 @@
 //! The choice of the peers that a learner connects to (docs/design/instances.md, "Connections").
+//!
+//! A learner without a leader dials all peers, because the survivors must hear each other before a
+//! rescue or a recovery. It also dials all peers while it is quarantined, and until the rules of
+//! its release are in force, because any member can be asked to finish the upgrade.
+//!
+//! A learner has no probes of a parked peer and no connection to it, on which the check for copies
+//! relies. A copy still cannot pass for that peer: the node accepts a restarted member only after
+//! it has answered a `Hello`, and the transport drops all frames for a parked id. The learner
+//! believes a second-hand report of a parked peer's new address only if the sender is a member
+//! according to the learner's own log. Any other sender may belong to a cluster of copies, and name
+//! the address of the peer's copy.
 
 use std::{collections::BTreeSet, time::Duration};
 

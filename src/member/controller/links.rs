@@ -3,6 +3,11 @@
 //!
 //! A probe is one exchange, whereas a dialed address has a lasting connection, which carries the
 //! frames of the node.
+//!
+//! An address other than a founder's is probed often only while a decision waits for the answer,
+//! such as a join, a rescue or a promotion. News does not wait for these intervals: when a known
+//! address changes, for example, the instance probes all addresses at once. The probes of the
+//! leader are how learners hear of the peers that they park.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 

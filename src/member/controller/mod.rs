@@ -29,11 +29,9 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::links::{Links, TransportAction};
+pub(crate) use self::quorum::stop_request;
 use self::{callers::MetClusters, copies::Copies, leader::LeaderState};
-pub(crate) use self::{
-    links::{Links, TransportAction},
-    quorum::stop_request,
-};
 use super::{
     anchor::{Patience, Protocol, Record, UnstartedStore},
     copy_check::CopyCheck,
@@ -104,10 +102,10 @@ pub(super) enum Action {
     /// must contain, and pass that to the protocol. Repeated until then.
     RequestPermit(PermitNeeds),
     /// Tell the node that the record has been renewed for this request, so that it may serve for a
-    /// limited time (docs/design/recovery.md).
+    /// limited time (docs/design/anchor.md, "Automatic recovery").
     GrantPermit(PermitRequest),
-    /// Tell the node with this boot that it has won the offer in the record
-    /// (docs/design/tie-break.md).
+    /// Tell the node with this boot that it has won the offer in the record (docs/design/anchor.md,
+    /// "Tie-breaks").
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once the node has stopped serving. Repeated until then.

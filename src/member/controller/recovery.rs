@@ -1,5 +1,5 @@
 //! The controller's side of automatic recovery: its reports, and the handover by a leader that
-//! cannot use the anchor (docs/design/recovery.md).
+//! cannot use the anchor (docs/design/anchor.md, "Automatic recovery").
 
 use std::time::Duration;
 

@@ -1,5 +1,13 @@
 //! The addresses at which the voters should run, and the leader's decisions on a request to change
 //! them (docs/design/instances.md, "The list of voters").
+//!
+//! The leader records the `founders` of a majority of the voters once the cluster serves under the
+//! rules of 0.10. A sole founder on port 0 records nothing, because its address changes at each
+//! start.
+//!
+//! The leader accepts a requested list only if its rules end with the listed voters, of which a
+//! majority keeps up. It refuses the request if that check has failed for five seconds. A rescue
+//! keeps the record, because its cluster runs on the same machines. A restore discards it.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,12 @@
 //! The steps that an instance with an anchor takes in its data directory (docs/design/anchor.md,
 //! "Files").
+//!
+//! An instance that has left its cluster also sets its store aside. If the cluster closed later and
+//! its record were deleted, an instance that restarted on that store would bring the cluster back.
+//!
+//! A damaged store is set aside at once, which makes the instance empty. With a list of founders, a
+//! peer must first confirm that a quorum exists without that store, but here the record prevents a
+//! second founding.
 
 use std::time::Duration;
 

@@ -61,7 +61,7 @@ pub(crate) struct Instance {
     waiting: Arc<Mutex<String>>,
     pub(super) logger: Logger,
     /// A client with the rights of a superuser, for calls to the current node.
-    client: Client,
+    pub(super) client: Client,
     dir: DataDir,
     configure: Configure,
     make_host: MakeHost,

@@ -1,5 +1,14 @@
 //! The deferral of the application's calls while an instance with an anchor starts
 //! (docs/design/anchor.md, "The start of a process").
+//!
+//! With automatic recovery, a restarted member may have to wait for a recovery too, so the requests
+//! stay in the mailbox until the member knows a leader. Requests are deferred only at the start of
+//! a process, and not when it loses its cluster later. The usual limit on the size of the mailbox
+//! applies to them.
+//!
+//! The requests of remote clients are not deferred: an instance that cannot serve turns those
+//! clients away, and reports what its controller is waiting for. The node's own reason would be
+//! misleading, because the node knows nothing of the record.
 
 use std::time::Duration;
 

@@ -1,5 +1,10 @@
 //! Opening, creating and replacing the store of an instance, and starting a node on it
 //! (docs/design/instances.md, "Lifecycle").
+//!
+//! A node is superseded if it has begun to bootstrap or join the wrong cluster. A bootstrap is
+//! wrong if a cluster answers that does not list the node. A join is wrong if only another cluster
+//! answers, or if two answer before the node knows which lineage it joins. The wrong cluster may
+//! already have added the member id, so the instance needs a new one.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -9,6 +9,7 @@
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
 use super::*;
+use crate::member::anchor::Patience;
 use crate::{
     base::{
         id::{Boot, ClusterId, Lineage, NodeId, StoreId},
@@ -17,7 +18,7 @@ use crate::{
     },
     driver::{HostContext, Inbox, MemoryNetwork, probes::stopping::Remainder},
     member::{
-        anchor::{AnchorReply, AnchorRequest, Patience, Record, State},
+        anchor::{AnchorReply, AnchorRequest, Record, State},
         data_dir::{ANCHORED, FOUNDING, REPAIRS, RESCUED},
         introduction::{InstanceStage, Introduction},
         settings::{AnchorSettings, Settings},

@@ -113,8 +113,9 @@ fn founders_wait_for_one_request_which_a_member_with_data_discards() {
     wait_for_cause(&all[0], "nobody has asked");
     std::fs::write(&request, "").unwrap();
     until_ok("a write", || all[0].put("/data", "kept").wait());
+    assert!(!request.exists());
+    assert!(!all[0].found(), "it has data as soon as it has served");
     ready(&all.each_ref());
-    assert!(!request.exists() && !all[0].found());
     std::fs::write(&request, "").unwrap();
     testkit::wait::until("the request is discarded", || !request.exists());
     let token = all[0].lock("/lock").acquire().wait().unwrap().term().token();

@@ -108,7 +108,9 @@ fn three_found_a_cluster_and_an_empty_disk_gets_its_vote_back() {
     all.push(world.start("lost", &at[2]));
     until("it votes", || {
         let status = all[2].client().status().wait().ok()?;
-        (status.members.get(&status.id)?.voter && members(&all[0]) == (3, 3)).then_some(())
+        // With `found_at_once`, it first bootstraps under its old id, until it meets the others.
+        let is_voter = status.belongs && status.members.get(&status.id)?.voter;
+        (is_voter && members(&all[0]) == (3, 3)).then_some(())
     });
     let read = all[2].client().get(&path, Consistency::Linearizable).wait().expect("it is there");
     assert_eq!(&read.0[..], b"1");
@@ -332,7 +334,7 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
     }
 }
 
-/// Follows the procedure in docs/storage.md, "Backups".
+/// Follows the procedure in docs/operating.md, "Backups".
 #[test]
 fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     let at: [String; 3] = addresses();

@@ -1,5 +1,12 @@
 //! Turns a follower's snapshots and changes into updates of a copy, in which no znode that an ACL
 //! hides looks deleted (docs/design/service.md, "Znodes that a snapshot lacks").
+//!
+//! A znode that the copy has and a new snapshot lacks is deleted if the snapshot has all children
+//! of its ancestors. Without ACLs, that settles every case. Otherwise the copy is behind until a
+//! read has found the znode absent or unreadable. Any client may make that read, so the answer
+//! reveals nothing new, and no member has to name a hidden znode. A hidden znode keeps its last
+//! value. No member reports its deletion to the new watch, so the reader repeats the reads, 256 of
+//! them every 5 s.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

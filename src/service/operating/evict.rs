@@ -1,5 +1,12 @@
 //! Takes claims from their holder without letting two jobs overlap (docs/design/operating.md,
 //! "Eviction").
+//!
+//! The evictor reads the TTL with `ReadOp::Lease` outside any session, because a read in a session
+//! sees only that session's own leases.
+//!
+//! A second evictor must not replace a placeholder, because its own wait could end sooner than that
+//! of the first. The eviction of a partition also deletes the znode by which the evicted instance
+//! belongs to the group, or the group would assign the partitions to that instance again.
 
 use std::time::Duration;
 

@@ -3,6 +3,22 @@
 //!
 //! `recipe` is the path of the election or group. The znode is only informative, and is left out if
 //! it could leak the error or use up a quota.
+//!
+//! The znode has a TTL, so no instance has to delete it. The TTL is the delay before the job
+//! restarts, counted up to a day, plus the time after which a restarted job counts as recovered.
+//!
+//! Each failure costs one write, and local reads of the ACLs and quotas of the job's path and its
+//! ancestors. The writes of a session apply in order, so this write belongs to no session and is
+//! not retried, and thus cannot hold up the writes of jobs. A process that exits right after the
+//! failure may not send it.
+//!
+//! As a sibling of the election, a leader's failure znode inherits the ACL of the election's
+//! parent. The service writes it, and the command line believes it, only if the election has that
+//! same ACL.
+//!
+//! Under a quota, the znode could take the room of the released claim, and block the restart. All
+//! partitions of a group can fail at once, so a group needs room for two further znodes for each
+//! partition.
 
 use std::{iter, str, time::Duration};
 

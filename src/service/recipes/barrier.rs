@@ -20,14 +20,8 @@ use crate::{
     },
     client::{Error, Watcher, state::session::SessionCell},
     core::request::{Consistency, Watch},
-    service::{
-        Operation, Service,
-        inner::Inner,
-        meter::Meter,
-        operating::{BARRIER_MARKER, Part},
-        parse_path,
-        writes::WriteOrigin,
-    },
+    service::operating::{BARRIER_MARKER, Part},
+    service::{Operation, Service, inner::Inner, meter::Meter, parse_path, writes::WriteOrigin},
     sys::task::Until,
 };
 

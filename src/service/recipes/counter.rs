@@ -4,7 +4,7 @@ use std::{fmt, str};
 
 use bytes::Bytes;
 
-use super::definition::conflict;
+use super::{additions, definition::conflict};
 use crate::{
     base::path::Path,
     client::Error,
@@ -22,10 +22,10 @@ impl Service {
 
 /// A signed 64-bit counter, stored as decimal text as kazoo's `Counter` is.
 ///
-/// Each addition is a read and a conditional write, which are repeated after a conflict. Concurrent
-/// additions take turns, within an instance and between instances. Each turn takes several round
-/// trips, so across regions a counter serves about one addition a second, and further calls queue.
-/// Add in batches, or use [`Ids`](super::Ids) to number things.
+/// An addition is a read and a conditional write, which are repeated after a conflict. The
+/// concurrent additions of one service, or of one term, share those two requests, and each gets
+/// its own new value. Services take turns, and each turn takes several round trips. To number
+/// things without a request, use [`Ids`](super::Ids).
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -46,7 +46,8 @@ impl Counter {
         Self { writer, path: parse_path(path) }
     }
 
-    /// Adds `delta`, and returns the new value.
+    /// Adds `delta`, and returns the new value. Dropping the result cancels the addition, unless
+    /// its write is already queued. It can pass an unfinished [`Service::update`] of the same path.
     ///
     /// # Errors
     ///
@@ -56,8 +57,12 @@ impl Counter {
         let Self { writer, path } = self.clone();
         Operation::new(self.writer.client(), async move {
             let path = path?;
-            // `modify` repeats the read and the write until there is no conflict. Its outer error
-            // is that of a request, and its inner one that of `add_to`.
+            if let Some(sum) = additions::add(&writer, &path, delta).await? {
+                return Ok(sum);
+            }
+            // The batch may have read the counter before this call began, so the error must come
+            // from a read of its own. The outer error is that of a request, and the inner one that
+            // of `add_to`.
             writer.modify(&path, |old| add_to(&path, old, delta)).await?
         })
     }
@@ -91,11 +96,15 @@ fn add_to(path: &Path, old: Option<Bytes>, delta: i64) -> Result<(Bytes, i64), E
         let allowed = format!("small enough to add to {old} in 64 bits");
         return Err(Error::invalid("delta", delta, allowed));
     };
-    Ok((new.to_string().into(), new))
+    Ok((encode(new), new))
+}
+
+pub(super) fn encode(value: i64) -> Bytes {
+    value.to_string().into()
 }
 
 /// Parses the value of a counter. A missing or empty znode stands for 0.
-fn parse(path: &Path, data: Option<Bytes>) -> Result<i64, Error> {
+pub(super) fn parse(path: &Path, data: Option<Bytes>) -> Result<i64, Error> {
     let Some(data) = data.filter(|data| !data.is_empty()) else { return Ok(0) };
     let number = str::from_utf8(&data).ok().and_then(|text| text.trim().parse().ok());
     number.ok_or_else(|| conflict(path, &data, "a counter, which is a decimal number"))

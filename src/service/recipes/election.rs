@@ -47,10 +47,9 @@ impl Service {
     /// # Errors
     ///
     /// Fails if `path` is invalid, the service is closed or the member has stopped, or if an ACL
-    /// denies `CREATE` or `READ` on `path`. Without `DELETE`, the job runs and the call then fails
-    /// with [`Error::NotReleased`]. A full quota, or a reached limit on znodes or sessions, ends
-    /// the call unless there is a [failure policy](Self::with_failure_policy). Transient errors are
-    /// retried, with a warning in the log if they last for 10 s.
+    /// denies `CREATE` or `READ` on `path`. A full quota, or a reached limit on znodes or sessions,
+    /// ends the call unless there is a [failure policy](Self::with_failure_policy). Transient
+    /// errors are retried, with a warning in the log if they last for 10 s.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

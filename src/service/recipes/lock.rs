@@ -46,7 +46,7 @@ impl Service {
     ///
     /// Fails with [`Error::LockLost`] if the lease ran out before the work completed, or if the
     /// work has seen or outlasted its [notice](Term::stopping). The work is then dropped, and its
-    /// effects so far remain. [Within another job](crate::manual::jobs#locks-within-jobs) whose
+    /// effects so far remain. [Within another job](crate::Service#locks-within-jobs) whose
     /// notice is over, the work does not start, and the error is `LockLost`, or the reason for the
     /// service's shutdown if one has begun. Otherwise fails as [`lead`](Self::lead) does.
     ///
@@ -57,6 +57,27 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Locks within jobs
+    ///
+    /// A leader, a partition or a scheduled run may take locks. Such a job is an *outer job*, and
+    /// the closure that it passes here is an *inner job*. If the outer job must move, for any cause
+    /// of notice, the inner job gets time to finish first:
+    ///
+    /// ```text
+    /// 0 s   The outer job gets notice, which lasts 5 s.
+    /// 4 s   The outer job takes a lock. The inner job gets notice, and 5 s of its own.
+    /// 5 s   The outer job's notice is over. No further lock is granted to it.
+    /// 7 s   The inner job returns. The outer job's term ends, and the job moves.
+    /// ```
+    ///
+    /// If an inner job is already running, it gets notice together with the outer job. Even locks
+    /// that hang or are taken repeatedly thus delay the move by at most 5 s<!--=JOB_GRACE-->. If an
+    /// inner job returns early because of its notice, the outer job counts as interrupted too.
+    ///
+    /// A lock is within a job if that job, or one of its inner jobs, awaits the lock or blocks on
+    /// it. A lock that is taken in a spawned task or thread is not within the job. A guard stays
+    /// within the job that acquired it, wherever you pass the guard.
     #[doc(alias = "mutex", alias = "InterProcessMutex", alias = "LeaderSelector")]
     pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
     where
@@ -91,6 +112,22 @@ impl Service {
     /// Returns the fair lock at `path`, which [`with_lock`](Self::with_lock) also uses, so that you
     /// can set a timeout or data, and then [run](Lock::run) a job under it or
     /// [acquire](Lock::acquire) a guard.
+    ///
+    /// # Unused paths
+    ///
+    /// A lock, an election or a semaphore creates its path and missing parents as containers. The
+    /// cluster deletes each of them a minute<!--=container_grace--> after its last use, with at
+    /// most one write. A path stays if you give it a value, an ACL or a quota, change its
+    /// semaphore's limit, or use `Layout::Kazoo`.
+    ///
+    /// Once more than 1,250<!--=UNUSED_CONTAINERS*5/4--> such paths are unused, the cluster deletes
+    /// all but 1,000<!--=UNUSED_CONTAINERS--> of them early, so memory does not grow with the rate
+    /// of new names. It takes the oldest of those that are most alike in their place and use. Up to
+    /// 500<!--=UNUSED_CONTAINERS/2--> elections and locks that were used 8<!--=ESTABLISHED_USES-->
+    /// times or for 10 s<!--=ESTABLISHED_PERIOD--> keep their minute beside any flood of briefer
+    /// ones. Give such a flood a parent of its own, such as `/orders`, so that it also spares the
+    /// brief locks elsewhere. Containers that you or a ZooKeeper client create are never deleted
+    /// early.
     pub fn lock(&self, path: impl AsRef<str>) -> Lock {
         Lock(self.contender_request(path.as_ref(), ContenderRole::Lock))
     }
@@ -200,7 +237,7 @@ impl Lock {
     /// path has another use. Also fails if the path is invalid, the service is closed, an ACL
     /// denies `CREATE` or `READ`, or a quota or limit is reached. Transient errors are retried,
     /// with a warning in the log if they last for 10 s.
-    /// [Within a job](crate::manual::jobs#locks-within-jobs) whose notice is over, fails with
+    /// [Within a job](crate::Service#locks-within-jobs) whose notice is over, fails with
     /// [`Error::LockLost`].
     ///
     /// ```no_run

@@ -23,6 +23,7 @@ mod counter;
 
 mod ids;
 
+mod additions;
 mod barrier;
 mod definition;
 mod timeout;
@@ -33,6 +34,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
+pub(super) use self::additions::Additions;
 #[cfg(feature = "tcp")]
 pub(crate) use self::schedule::Survey;
 #[cfg(any(test, fuzzing))]
@@ -60,7 +62,7 @@ use super::{
     meter::{Counted, Meter, Metric},
     reporter,
     retry::{Retrier, Wait},
-    writes::{WithdrawOnDrop, WriteOrigin, WritePlan},
+    writes::{WithdrawOnDrop, WriteOrigin},
 };
 use crate::{
     base::{
@@ -418,8 +420,7 @@ impl ClaimAttempt {
         let session = self.session.clone();
         // A write of this origin has no timeout, and is not repeated in a later session.
         let origin = WriteOrigin::Claim(Arc::clone(session.cell()));
-        let (written, withdrawal) =
-            self.inner().submit_withdrawable(origin, WritePlan::Txn(txn.for_recipe()));
+        let (written, withdrawal) = self.inner().submit_withdrawable(origin, txn.for_recipe());
         *self.withdrawal.lock() = Some(withdrawal);
         async move {
             // Only a transaction of several operations has a list of outcomes.

@@ -3,6 +3,9 @@
 //! A caller either gives up before it joins the queue, or leaves it in a batch with the others.
 //! Until it is known to wait for other holders, it waits for the cluster, and its timeout does not
 //! end the call.
+//!
+//! A handover of the lock must fit into the period, so that is at least the time of four writes,
+//! even for a short timeout. It is rounded up to a power of two, such as 1/16 s or 1/8 s.
 
 use std::{
     sync::{

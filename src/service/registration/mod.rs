@@ -5,6 +5,7 @@
 //! the application has chosen its name, that contains the session and a number, so a retry after an
 //! unknown outcome cannot create a second znode.
 
+mod names;
 mod reconciler;
 
 use std::{fmt, sync::Arc};
@@ -12,6 +13,7 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub(super) use self::names::ReservedNames;
 use self::reconciler::Reconciler;
 use super::inner::Inner;
 use crate::{
@@ -155,8 +157,8 @@ impl Registration {
     /// # Errors
     ///
     /// Fails if the member has stopped, and the znode then stays until its session ends. Also fails
-    /// if an ACL denies the deletion, or after the request timeout. After a denial or a timeout,
-    /// and if the result is dropped, the deletion continues in the background.
+    /// if the cluster refuses the deletion, or after the request timeout. After a refusal or a
+    /// timeout, and if the result is dropped, the deletion continues in the background.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

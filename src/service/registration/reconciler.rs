@@ -5,6 +5,7 @@
 
 use std::{
     future::pending,
+    mem,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -14,7 +15,7 @@ use futures_lite::future::or;
 use futures_util::FutureExt;
 use slog::warn;
 
-use super::{Entry, EntryState, Place, Refusal, Revision};
+use super::{Entry, EntryState, Place, Refusal, ReservedNames, Revision, names::Reservation};
 use crate::{
     base::{
         id::Zxid,
@@ -29,7 +30,7 @@ use crate::{
         inner::Inner,
         parse_path,
         retry::Retrier,
-        writes::{WriteOrigin, WritePlan},
+        writes::WriteOrigin,
     },
     sys::task::Until,
 };
@@ -38,6 +39,9 @@ pub(super) struct Reconciler {
     entry: Arc<Entry>,
     /// Weak, so that dropping the service's last handle closes the session at once.
     service: Weak<Inner>,
+    names: ReservedNames,
+    /// Keeps the other registrations of the service from the path of a named one.
+    reservation: Option<Reservation>,
     /// The znode that exists, or may have been created.
     znode: Option<Znode>,
 }
@@ -63,7 +67,8 @@ struct Znode {
 
 impl Reconciler {
     pub(super) fn new(entry: Arc<Entry>, service: &Arc<Inner>) -> Self {
-        Self { entry, service: Arc::downgrade(service), znode: None }
+        let names = service.names.clone();
+        Self { entry, service: Arc::downgrade(service), names, reservation: None, znode: None }
     }
 
     /// Maintains the znode until the handle is dropped or `maintain` fails, and then deletes the
@@ -75,6 +80,7 @@ impl Reconciler {
             entry.change(|state| state.failure = Some(failure));
         }
         let deletion = self.delete().await;
+        self.reservation = None;
         entry.change(|state| state.deletion = Some(deletion));
     }
 
@@ -133,6 +139,9 @@ impl Reconciler {
     /// Writes the znode whenever it is missing or has old data. Fails if the first write is refused
     /// or the service is closed, and returns `Ok` once the service has been dropped.
     async fn maintain(&mut self) -> Result<(), Error> {
+        if let Place::At(path) = &self.entry.place {
+            self.reservation = Some(self.names.reserve(path, &self.entry).await?);
+        }
         // This exists while a lost znode cannot be created again, and makes the delays grow.
         let mut retrier = None;
         while let Some(service) = self.service.upgrade() {
@@ -252,23 +261,19 @@ impl Znode {
 
         // This is a guess, which the errors below correct.
         let mut exists = self.followed.is_some();
-        let mut needs_parents = false;
+        let mut may_wait_for_parent = true;
         let mut may_be_own = self.may_exist;
         loop {
             let path = self.path.clone();
             let data = data.clone();
             let mode = CreateMode::Ephemeral;
-            let plan = if exists {
-                WritePlan::Txn(self.if_own(Op::Set { path, data, version: None }))
-            } else if needs_parents {
-                // This takes several steps, for which later writes have to wait. A plain create is
-                // therefore tried first.
-                WritePlan::create_ephemeral(path, data)
+            let txn = if exists {
+                self.if_own(Op::Set { path, data, version: None })
             } else {
-                WritePlan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
+                Op::Create { path: path.into(), data, mode, acl: None }.into()
             };
 
-            let Err(error) = self.submit(service, plan).await else { return Ok(()) };
+            let Err(error) = self.submit(service, txn).await else { return Ok(()) };
             match error.op() {
                 Some(OpError::NodeExists { .. }) if self.is_named && !may_be_own => {
                     return Err(Error::NameTaken { path: self.path.clone() });
@@ -281,7 +286,12 @@ impl Znode {
                 Some(OpError::NodeExists { .. }) => exists = true,
                 // Another client has deleted the znode.
                 Some(OpError::NoNode { .. }) if exists => exists = false,
-                Some(OpError::NoNode { .. }) => needs_parents = true,
+                Some(OpError::NoNode { .. }) => {
+                    let Some(parent) = self.path.parent() else { return Err(error) };
+                    let origin = WriteOrigin::Session(Arc::clone(&self.session));
+                    let may_wait = mem::take(&mut may_wait_for_parent);
+                    service.create_parent(origin, parent, may_wait).await?;
+                }
                 _ => return Err(error),
             }
         }
@@ -298,7 +308,7 @@ impl Znode {
         let path = self.path.clone().into();
         let create =
             Op::Create { path, data: data.clone(), mode: CreateMode::Ephemeral, acl: None };
-        let is_replaced = match self.submit(service, WritePlan::Txn(delete.then(create))).await {
+        let is_replaced = match self.submit(service, delete.then(create)).await {
             Ok(()) => true,
             Err(error) if error.is_transient() => return Err(error),
             // The predecessor is gone, or an ACL keeps it until its session expires.
@@ -321,11 +331,11 @@ impl Znode {
     }
 
     /// Makes a write in the znode's session, and withdraws it if this is cancelled.
-    async fn submit(&mut self, service: &Arc<Inner>, plan: WritePlan) -> Result<(), Error> {
+    async fn submit(&mut self, service: &Arc<Inner>, txn: Txn) -> Result<(), Error> {
         let origin = WriteOrigin::Session(Arc::clone(&self.session));
         // If this future is dropped, so is `_withdrawal`, which takes the write out of the queue.
         // Its result stays in `writing`, where `delete` finds it.
-        let (writing, _withdrawal) = service.submit_withdrawable(origin, plan);
+        let (writing, _withdrawal) = service.submit_withdrawable(origin, txn);
         self.writing = Some(writing);
         self.finish_write().await
     }

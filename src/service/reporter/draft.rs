@@ -3,6 +3,11 @@
 //!
 //! The stored [`SessionRecord`] has ages, which change all the time. A [`Draft`] has points in time
 //! on the client's clock instead, so two drafts differ only if the facts do.
+//!
+//! A `contended` line stays after the wait, so that the next wait at that recipe costs no write. If
+//! the report would have more than 64 such lines, it keeps only those of the current waits. The
+//! `contended` lines thus cost one write for each recipe that is added, and one for each later
+//! claim there that lasts a second.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

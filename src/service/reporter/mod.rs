@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     base::{
-        collections::CollectOrdered,
+        collections::{CollectOrdered, SlabMap, SlabSet},
         cost::{self, Unit},
         id::{SessionId, Zxid},
         path::Path,
@@ -44,15 +44,15 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Reporter {
     /// The running jobs, by their keys, which grow with the time at which the jobs began.
-    jobs: Mutex<BTreeMap<u64, RunningJob>>,
+    jobs: Mutex<SlabMap<u64, RunningJob>>,
     /// The keys of the jobs that the next check must visit.
     changed: ChangedJobs,
     /// The session and key of each job that has waited for its claim. Its znode was created when
     /// the wait began, so the report must state the job's age even if the job has not changed.
-    late_starters: Mutex<BTreeSet<(SessionId, u64)>>,
+    late_starters: Mutex<SlabSet<(SessionId, u64)>>,
     /// The session, recipe checksum and key of each job whose recipe has a queue of waiters: a
     /// lock, an election or a schedule. The report lists the jobs of the contended recipes.
-    by_recipe: Mutex<BTreeSet<(SessionId, u32, u64)>>,
+    by_recipe: Mutex<SlabSet<(SessionId, u32, u64)>>,
     /// The latest failure of each job, oldest first.
     failures: Mutex<Vec<NotedFailure>>,
     /// The times at which the jobs of leaders have recently finished, by their claims.

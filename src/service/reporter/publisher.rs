@@ -3,6 +3,9 @@
 //!
 //! The publisher has no task of its own. Each periodic check of the `Reporter` calls it, and the
 //! publisher then looks at the results of its earlier requests.
+//!
+//! Another client may be able to delete a report, or to hide it with an ACL. The command line then
+//! merely cannot show the instance's name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,15 +13,13 @@ use super::{draft::Draft, job::AGE_PRECISION};
 use crate::{
     base::{
         id::SessionId,
-        op::{Op, OpError, Outcome, Stat},
+        op::{CreateMode, Op, OpError, Outcome, Stat},
     },
     client::{Completion, Error, Session, Written},
     core::request::Consistency,
     service::{
-        inner::Inner,
-        name,
-        operating::SessionRecord,
-        writes::{WriteOrigin, WritePlan},
+        creation::create_with_parents, inner::Inner, name, operating::SessionRecord,
+        writes::WriteOrigin,
     },
 };
 
@@ -64,12 +65,19 @@ impl Publisher {
 
         let path = SessionRecord::path(session.id());
         let data = draft.to_report(client, now).encode();
-        let plan = if self.stored.is_some() {
-            WritePlan::Txn(Op::Set { path, data, version: None }.into())
+        let origin = WriteOrigin::Session(Arc::clone(session.cell()));
+        let write = if self.stored.is_some() {
+            service.txn(origin, Op::Set { path, data, version: None }.into())
         } else {
-            WritePlan::create_ephemeral(path, data)
+            // A write that waits in an outage must not keep a dropped service alive.
+            let service = Arc::downgrade(service);
+            let submit = move |txn| match service.upgrade() {
+                Some(service) => service.txn(origin.clone(), txn),
+                None => Completion::ready(Err(Error::ServiceClosed)),
+            };
+            let modes = (CreateMode::Ephemeral, CreateMode::Persistent);
+            client.run_cancellable_write(create_with_parents(path, data, modes, submit))
         };
-        let write = service.submit(WriteOrigin::Session(Arc::clone(session.cell())), plan);
         self.in_flight = Some((write, draft));
         // Ages are shown in whole seconds, so more frequent writes would tell nothing new.
         self.next_write_at = now.saturating_add(AGE_PRECISION);

@@ -18,6 +18,7 @@ pub(super) use self::waits::{Wait, Waits};
 use super::{Service, failure, inner::Inner, reporter::ClaimRole};
 use crate::{
     base::{
+        collections::NumericKey,
         op::{LimitName, OpError},
         path::Path,
     },
@@ -74,6 +75,12 @@ pub(super) enum Cause {
     Permanent,
     /// The application does not poll the call. No error has this cause.
     NotPolled,
+}
+
+impl NumericKey for Cause {
+    fn number(&self) -> u64 {
+        *self as u64
+    }
 }
 
 impl Retrier {

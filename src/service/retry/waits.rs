@@ -2,8 +2,14 @@
 //! (docs/design/recipes.md, "Failed requests").
 //!
 //! The periodic check of the service finds such calls, so that they need no timers of their own.
+//!
+//! `ClaimAttempt::join` and `ClaimAttempt::claim` repeat a refused request themselves, so `Retrier`
+//! never sees the refusal. A wait for another holder may take any time, but the cluster should
+//! answer within seconds. The periodic check warns when a call has waited for the cluster, or the
+//! session's lease has been suspended, for `WARN_AFTER`. The warning names the latest refusal as
+//! the cause.
 
-use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use slog::warn;
@@ -14,7 +20,7 @@ use super::{
     warnings::{Warning, Warnings},
 };
 use crate::{
-    base::path::Path,
+    base::{collections::SlabMap, path::Path},
     client::{Client, Error},
     service::{fitness::Monitored, inner::Inner},
 };
@@ -23,7 +29,7 @@ use crate::{
 #[derive(Default)]
 pub(in crate::service) struct Waits {
     /// The calls by the ids of their [`Wait`]s.
-    calls: Mutex<BTreeMap<u64, WaitingCall>>,
+    calls: Mutex<SlabMap<u64, WaitingCall>>,
     warnings: Mutex<Warnings>,
     /// The time since which the lease of the session has been suspended.
     suspended_since: Mutex<Option<Duration>>,

@@ -1,5 +1,9 @@
 //! Detects a call that has been woken, but that the application does not poll
 //! (docs/design/recipes.md, "Failed requests").
+//!
+//! If the application stops polling the future of a call, the host still makes that call the holder
+//! when it reaches the head of the queue, and the job never starts. Detecting that costs one
+//! allocation for each call.
 
 use std::{
     pin::Pin,

@@ -6,15 +6,15 @@
 //! Only [`PATHS_MAX`] paths are therefore named in each [`INTERVAL`], and one further warning
 //! summarizes the rest.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{Cause, Job};
-use crate::base::path::Path;
+use crate::base::{collections::SlabMap, path::Path};
 
 /// The warnings of the last [`INTERVAL`], by their cause and by whether they were about a lock.
 /// Each kind has its own limit, so that a flood of one does not hide another.
 #[derive(Default)]
-pub(super) struct Warnings(BTreeMap<(Cause, bool), Recent>);
+pub(super) struct Warnings(SlabMap<(Cause, bool), Recent>);
 
 /// The recent warnings of one kind.
 #[derive(Default)]

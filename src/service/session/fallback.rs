@@ -2,6 +2,10 @@
 //! (docs/design/recipes.md, "Late renewals"). No safety rule depends on this check.
 //!
 //! Each periodic check that finds a new late renewal counts as a *strike* against the session.
+//!
+//! The session that replaces a late one has twice the TTL, or the TTL that the latency needs if
+//! that is more, but at most the default TTL. During a fallback, the service periodically times an
+//! empty write. The fallback ends once that write takes at most a quarter of the configured TTL.
 
 use std::{
     sync::{Arc, Weak},

@@ -1,5 +1,24 @@
 //! Closes the session of a service that does not use it (docs/design/service.md, "Unused
 //! sessions").
+//!
+//! The periodic check runs only while there are jobs, so a separate timer looks for an unused
+//! session. It is closed only if all these conditions hold:
+//!
+//! - No call has asked for the session since the last check, and no job or write waits. Otherwise a
+//!   service that is in use would close and open one session after another.
+//! - No job has failed within a minute, because `quorate jobs` shows the failure from the session's
+//!   report.
+//! - No handle, term or registration refers to the session. Otherwise a lock could move while its
+//!   holder relies on the lease.
+//! - The application has never asked for a lease or an ephemeral znode in this session. Otherwise a
+//!   lease whose handle was dropped could end before its TTL, or a znode could be deleted that an
+//!   ACL hides from the following read.
+//! - A linearizable read finds no znode of the session but its report, because a recipe may have
+//!   left one to last as long as the session.
+//! - After that read, an empty transaction has committed in the session. Otherwise a write that has
+//!   timed out could be applied after the writes of the next session.
+//! - The service does not use fast takeover. Otherwise a lock of the next session would move late
+//!   after a crash, because every session begins with the cluster's minimum TTL.
 
 use std::{
     mem,

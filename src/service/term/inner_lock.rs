@@ -2,7 +2,6 @@
 //! (docs/design/service.md, "Locks within jobs").
 
 use std::{
-    collections::BTreeMap,
     iter,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -12,6 +11,7 @@ use futures_lite::future::yield_now;
 
 use super::Term;
 use crate::{
+    base::collections::SlabMap,
     client::{Error, state::services::JOB_GRACE},
     service::{RETRY_DELAY, job::run_while_held, shutdown::ShutdownGuard},
 };
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct InnerLocks {
     /// The terms of the locks, in the order in which they began.
-    terms: BTreeMap<u64, Term>,
+    terms: SlabMap<u64, Term>,
     /// The key of the next lock to begin.
     next_key: u64,
     notice: Notice,

@@ -27,7 +27,8 @@ use std::{
 };
 
 use futures_lite::future::or;
-use futures_util::{FutureExt, task::AtomicWaker};
+use futures_util::FutureExt;
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 pub(super) use self::{inner_lock::InnerLock, observed::Loss};
@@ -35,6 +36,8 @@ use self::{shutdown::ShutdownState, verdict::Verdict};
 use super::{
     inner::{Inner, Latch},
     job::run_while_held,
+    recipes::Additions,
+    registry::Registry,
     writer::Writer,
 };
 use crate::{
@@ -117,6 +120,8 @@ struct TermState {
     job_waker: Guarded<AtomicWaker>,
     /// Tells the reporter that a poll has begun, or that `loss` is set.
     reporter_waker: AtomicWaker,
+    /// The additions that wait for a batch, by the path of their counter.
+    additions: Registry<Mutex<Additions>>,
 }
 
 impl Term {
@@ -148,6 +153,7 @@ impl Term {
             polled_on: Mutex::default(),
             job_waker: Guarded::default(),
             reporter_waker: AtomicWaker::new(),
+            additions: Registry::default(),
         }))
     }
 
@@ -207,9 +213,23 @@ impl Term {
     /// Waits until [`is_stopping`](Self::is_stopping) is true, and then has the same effect as that
     /// call. This is cancel safe.
     ///
-    /// The guide shows how this [cancels a `CancellationToken`][recipe].
+    /// To pass the signal on to tasks that watch a `CancellationToken` of `tokio-util`, cancel it
+    /// from a spawned task. Wait for those tasks before the job returns or you release the guard,
+    /// because the next holder can start right after that.
     ///
-    /// [recipe]: crate::manual::fencing#stop-work-in-other-tasks
+    /// ```no_run
+    /// use quorate::service::Term;
+    ///
+    /// /// For a `CancellationToken`, call this as `on_stopping(&term, move || token.cancel())`.
+    /// fn on_stopping(term: &Term, cancel: impl FnOnce() + Send + 'static) {
+    ///     let stopping = term.stopping();
+    ///     // The task ends with the term at the latest, and does not keep the lock.
+    ///     tokio::spawn(async move {
+    ///         stopping.await;
+    ///         cancel();
+    ///     });
+    /// }
+    /// ```
     #[doc(alias = "revoked", alias = "cancelled")]
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         self.note_notice_check();
@@ -269,6 +289,10 @@ impl Term {
     /// transaction with [`or_else`](crate::tree::Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
         self.0.fence.clone()
+    }
+
+    pub(super) fn additions(&self) -> &Registry<Mutex<Additions>> {
+        &self.0.additions
     }
 
     pub(super) fn ownership(&self) -> &Arc<Ownership> {

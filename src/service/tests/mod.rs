@@ -12,6 +12,7 @@
 //! The tests with a remote client use the fixture `RemoteClient`, which `remote` describes. Tests
 //! that need the simulator's faults are in `sim::tests::jobs`.
 
+mod bursts;
 #[cfg(quorate_dev)]
 mod early;
 mod idle;
@@ -53,12 +54,12 @@ use crate::{
         op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
         time::Now,
     },
+    client::state::snapshot::Snapshot,
     client::{
         LeaseState, Position,
         state::{
             feed::Feed,
             followed::{FollowedCell, Freshness, Scope},
-            snapshot::Snapshot,
         },
     },
     core::request::Consistency,
@@ -454,8 +455,9 @@ fn a_registration_is_recreated_after_its_deletion() {
         let list = testbed.wait(two.client().list(List::of(path("/workers")), Consistency::Local));
         let name = list.expect("it is there").children.remove(0).name;
         testbed.wait(two.delete(format!("/workers/{name}"))).expect("it is there");
-        testbed.until("it has gone", |_| living.get().is_empty().then_some(()));
-        testbed.until("it is back", |_| (living.get() == ["newer"]).then_some(()));
+        // The znode can be back before a follower has shown its absence.
+        testbed.run(Duration::from_secs(1));
+        assert_eq!(living.get(), ["newer"]);
     }
     let mut states = here.states();
     testbed.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)));

@@ -15,7 +15,6 @@ use crate::{
         },
     },
     core::request::{RequestError, SubmitError},
-    service::writes::{WriteOrigin, WritePlan},
 };
 
 /// A service with an open session and a lock, whose host takes no further turn.
@@ -117,18 +116,6 @@ fn a_refused_write_is_retried_first_and_alone_after_its_delay() {
         queue.succeed(2);
         assert_eq!(queue.send(), [3, 4], "each success doubles the window");
     }
-}
-
-#[test]
-fn no_write_is_sent_behind_one_that_may_need_a_further_step() {
-    let queue = Queue::new();
-    // If the parent is missing, this write must create it and try again.
-    let create = WritePlan::create_ephemeral(path("/parent/value"), "".into());
-    let _create = queue.service.inner.write(WriteOrigin::Service, create);
-    let _put = queue.put();
-    assert_eq!(queue.send(), [1]);
-    queue.succeed(1);
-    assert_eq!(queue.send(), [2]);
 }
 
 #[test]

@@ -2,6 +2,13 @@
 //!
 //! The first read that completes is linearizable, and sets the snapshot. The later ones name it,
 //! and so need no quorum.
+//!
+//! The member answers a later read from the current tree if the znode has not changed since, and
+//! otherwise from the history. It keeps no state for the attempt, which therefore survives a
+//! failover. A list is a scan of the current tree, repeated at the snapshot only if something in it
+//! has changed. If the history no longer reaches back, the attempt counts as a conflict. Guards
+//! beyond the limit of a `Txn` become checks among its operations. The size of their results bounds
+//! the number of reads.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +17,7 @@ use bytes::Bytes;
 use super::Transaction;
 use crate::{
     base::{
+        collections::SlabMap,
         id::{Lineage, Zxid},
         mutant::Mutant,
         op::{Check, Child, Field, Guard, List, OpError, Relation, Rights, Stat},
@@ -26,11 +34,11 @@ type Snapshot = (Lineage, Zxid);
 pub(super) struct Reads {
     snapshot: Option<Snapshot>,
     /// `None` stands for an absent znode.
-    znodes: BTreeMap<Path, Option<Stored>>,
+    znodes: SlabMap<Path, Option<Stored>>,
     /// The pzxid of each listed znode, or `None` if it has no children.
-    listed: BTreeMap<Path, Option<Zxid>>,
+    listed: SlabMap<Path, Option<Zxid>>,
     /// The czxid of each znode that must exist, whatever its value.
-    required: BTreeMap<Path, Zxid>,
+    required: SlabMap<Path, Zxid>,
     /// A path that could no longer be read from the snapshot.
     pub(super) expired: Option<Path>,
 }
@@ -57,7 +65,7 @@ impl Reads {
         let is_checked = |znode: &Option<_>| znode.is_some() || !Mutant::AbsenceUnchecked.active();
         let znodes = self.znodes.into_iter().filter(|(_, znode)| is_checked(znode));
         let znodes = znodes.map(|(path, znode)| unchanged(&path, znode.map(|znode| znode.mzxid)));
-        let listed = if Mutant::ListUnchecked.active() { BTreeMap::new() } else { self.listed };
+        let listed = if Mutant::ListUnchecked.active() { SlabMap::new() } else { self.listed };
         let lists = listed.into_iter().map(|(path, pzxid)| {
             let equals = |field, to| Check::Compare { field, is: Relation::Equal, to };
             let check = match pzxid {

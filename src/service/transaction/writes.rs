@@ -1,16 +1,16 @@
 //! The writes of a transaction, and their effect on its later reads.
 
-use std::{collections::BTreeMap, iter::successors};
+use std::iter::successors;
 
 use bytes::Bytes;
 
-use crate::base::{op::Op, path::Path};
+use crate::base::{collections::SlabMap, op::Op, path::Path};
 
 #[derive(Default)]
 pub(super) struct Writes {
     /// The order matters, because a put creates parents, and a deletion needs a childless znode.
     ops: Vec<Op>,
-    effects: BTreeMap<Path, Effect>,
+    effects: SlabMap<Path, Effect>,
 }
 
 /// The result of the writes so far for one znode.

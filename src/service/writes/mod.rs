@@ -4,10 +4,19 @@
 //! Callers append to the [`Intake`]. In its turns, the host moves those writes to the [`Pipeline`],
 //! which sends and retries them. The queue is registered with the host only while a write is
 //! unresolved, so that an idle queue does not keep its service alive.
+//!
+//! The host takes writes from the queue in its turns, in bounded batches, and hands each result
+//! straight back to the queue. The writes bypass the mailbox, and also the session's
+//! `RefusalGate`s. A result that the application never reads thus holds up no later write.
+//!
+//! A turn handles the mailbox before the queue, so that no write overtakes an earlier call, such as
+//! the release of a lock.
+//!
+//! The queue enforces its own deadlines. Those also apply while the disk hangs or the member has no
+//! `Node`, because the queue outlasts a node that is replaced, as in the repair of a store.
 
-mod creation;
+mod guard;
 mod pipeline;
-mod plan;
 mod reads;
 mod withdrawal;
 mod write;
@@ -20,12 +29,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-pub(super) use self::{
-    creation::Creation,
-    plan::{WritePlan, unchanged},
-    withdrawal::WithdrawOnDrop,
-    write::WriteOrigin,
-};
+pub(super) use self::{guard::unchanged, withdrawal::WithdrawOnDrop, write::WriteOrigin};
 use self::{
     pipeline::Pipeline, reads::ReadRequest, withdrawal::WritePosition, write::ServiceWrite,
 };
@@ -89,25 +93,16 @@ impl Intake {
 
 impl Inner {
     /// Queues a write.
-    pub(super) fn write(self: &Arc<Self>, origin: WriteOrigin, plan: WritePlan) -> Completion<()> {
+    pub(super) fn write(self: &Arc<Self>, origin: WriteOrigin, txn: Txn) -> Completion<()> {
         let (completion, promise) = self.client.decoding(|result: Result<_, _>| result.map(drop));
-        self.push_write(ServiceWrite::new(origin, plan, promise));
+        self.push_write(ServiceWrite::new(origin, txn, promise));
         completion
     }
 
-    /// Queues a transaction.
+    /// Queues a transaction, and returns its result.
     pub(super) fn txn(self: &Arc<Self>, origin: WriteOrigin, txn: Txn) -> Completion<Written> {
-        self.submit(origin, WritePlan::Txn(txn))
-    }
-
-    /// Queues a write, and returns the result of its last step.
-    pub(super) fn submit(
-        self: &Arc<Self>,
-        origin: WriteOrigin,
-        plan: WritePlan,
-    ) -> Completion<Written> {
         let (completion, promise) = self.client.promise();
-        self.push_write(ServiceWrite::new(origin, plan, promise));
+        self.push_write(ServiceWrite::new(origin, txn, promise));
         completion
     }
 

@@ -1,15 +1,11 @@
 //! The host's side of a service's write queue. `WriteOrder` decides when each write is sent, and
 //! this adds the sessions, the terms, and the reads and callbacks that wait for writes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    task::Waker,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, task::Waker, time::Duration};
 
 use super::{Arrival, Callback, WriteOrigin, reads::WaitingReads, write::ServiceWrite};
 use crate::{
+    base::collections::SlabMap,
     client::{
         Client, Error, LeaseState, NodeGone, Written,
         state::{
@@ -34,7 +30,7 @@ pub(super) struct Pipeline {
     /// The positions of the unresolved writes that were made through a `Term`.
     fenced: BTreeSet<u64>,
     /// The callbacks that wait for the writes at earlier positions.
-    callbacks: BTreeMap<u64, Callback>,
+    callbacks: SlabMap<u64, Callback>,
     reads: WaitingReads,
     /// The writes that have been withdrawn, and that the next turn resolves unless they are in
     /// flight.
@@ -294,7 +290,7 @@ impl Pipeline {
         false
     }
 
-    /// Sends the next step of one write. The attempt is recorded even if it is refused at once, so
+    /// Sends one write. The attempt is recorded even if it is refused at once, so
     /// the caller must pass an error to [`respond`](Self::respond).
     fn send_one(
         &mut self,

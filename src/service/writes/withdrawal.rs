@@ -1,10 +1,17 @@
 //! Takes a write out of the queue when the call that needs it has been cancelled
 //! (docs/design/service.md, "Cancelled calls").
+//!
+//! During an outage, only the writes in the queue's window (`WINDOW_WRITES`) are sent. The claims
+//! and registrations behind them can be withdrawn, and promised writes such as `put` stay queued
+//! until their timeout. The znodes that define a recipe, an update, a block of ids and a lease
+//! first wait for a linearizable read, which needs a quorum, so they send nothing once the outage
+//! has begun.
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use super::{Arrival, WriteOrigin, WritePlan, write::ServiceWrite};
+use super::{Arrival, WriteOrigin, write::ServiceWrite};
 use crate::{
+    base::op::Txn,
     client::{Completion, Written},
     service::inner::Inner,
 };
@@ -23,14 +30,14 @@ pub(in crate::service) struct WithdrawOnDrop {
 pub(super) type WritePosition = OnceLock<u64>;
 
 impl Inner {
-    /// Like [`submit`](Self::submit), for a write that is useless without its caller.
+    /// Like [`txn`](Self::txn), for a write that is useless without its caller.
     pub(in crate::service) fn submit_withdrawable(
         self: &Arc<Self>,
         origin: WriteOrigin,
-        plan: WritePlan,
+        txn: Txn,
     ) -> (Completion<Written>, WithdrawOnDrop) {
         let (completion, promise) = self.client.promise();
-        let mut write = ServiceWrite::new(origin, plan, promise);
+        let mut write = ServiceWrite::new(origin, txn, promise);
         let position = Arc::downgrade(write.position.insert(Arc::default()));
         self.push_write(write);
         (completion, WithdrawOnDrop { service: Arc::downgrade(self), position })

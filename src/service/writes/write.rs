@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use super::{WritePlan, WritePosition};
+use super::WritePosition;
 use crate::{
     base::op::{FencePosition, Txn},
     client::{Error, Written, completion::Promise, state::session::SessionCell},
@@ -13,9 +13,7 @@ use crate::{
 /// A write in the queue, until its caller has a result.
 pub(super) struct ServiceWrite {
     pub(super) origin: WriteOrigin,
-    /// The step that the next attempt sends. Some writes take several transactions, such as one for
-    /// each missing parent.
-    pub(super) plan: WritePlan,
+    txn: Txn,
     /// The cell in which the host stores the write's position. The caller shares it, so that a
     /// withdrawal can name this write. `None` if the write cannot be withdrawn.
     pub(super) position: Option<Arc<WritePosition>>,
@@ -43,8 +41,8 @@ pub(in crate::service) enum WriteOrigin {
 }
 
 impl ServiceWrite {
-    pub(super) fn new(origin: WriteOrigin, plan: WritePlan, promise: Promise<Written>) -> Self {
-        Self { origin, plan, position: None, fence_position: FencePosition::Guard, promise }
+    pub(super) fn new(origin: WriteOrigin, txn: Txn, promise: Promise<Written>) -> Self {
+        Self { origin, txn, position: None, fence_position: FencePosition::Guard, promise }
     }
 
     pub(super) fn term(&self) -> Option<&Term> {
@@ -56,7 +54,7 @@ impl ServiceWrite {
 
     /// Returns the transaction to send.
     pub(super) fn next_txn(&mut self) -> Txn {
-        let txn = self.plan.txn();
+        let txn = self.txn.clone();
         let Some(term) = self.term() else { return txn };
         let (txn, fence_position) = txn.fenced(term.fence());
         self.fence_position = fence_position;
@@ -79,13 +77,5 @@ impl ServiceWrite {
 impl OrderedWrite for Box<ServiceWrite> {
     fn outlives_session(&self) -> bool {
         matches!(self.origin, WriteOrigin::Service)
-    }
-
-    fn is_multi_step(&self) -> bool {
-        self.plan.is_multi_step()
-    }
-
-    fn advance(&mut self, result: &Result<Written, Error>) -> bool {
-        self.plan.advance(result)
     }
 }

@@ -504,7 +504,10 @@ impl Connection {
             let Read::Frame(frame) = read else { continue };
             if self.is_accepted(world) {
                 let messages = ClientMessage::all(frame).flatten();
-                let messages = messages.inspect(|message| self.backlog.received(message));
+                let messages = messages.map(|mut message| {
+                    self.backlog.received(&mut message);
+                    message
+                });
                 let events = messages.map(request).collect();
                 world.tell_member(self, events);
             }

@@ -197,6 +197,22 @@ fn slow_disks_under_load_leave_all_members_ready_and_allow_a_transfer() {
     assert_eq!(term(&cluster, follower), before + 1);
 }
 
+#[test]
+fn a_transfer_between_distant_members_with_slow_disks_takes_one_election_beside_any_write() {
+    // The writes begin before the order to campaign, while it travels, or after it has arrived.
+    for delay_ms in [0, 300, 550] {
+        let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND);
+        let (mut cluster, leader, follower) = ready(builder);
+        let before = term(&cluster, leader);
+        let _transfer = cluster.client(leader).expect("it runs").transfer_leader(follower);
+        cluster.run_for(delay_ms * MILLISECOND).expect("nothing breaks");
+        cluster.set_load(100);
+        let has_moved = |cluster: &mut Cluster| cluster.leader().filter(|node| *node == follower);
+        cluster.run_until(2 * SECOND, has_moved).expect("the leadership moves");
+        assert_eq!(term(&cluster, follower), before + 1, "after {delay_ms} ms");
+    }
+}
+
 /// Returns a cluster in which a follower is about to restart, and needs a snapshot of `bytes`.
 fn lagging(builder: Builder, bytes: usize) -> (Cluster, NodeId, NodeId) {
     // The short log tail and history make the leader drop the entries that the follower lacks.

@@ -179,3 +179,32 @@ fn isolate(cluster: &mut Cluster, node: NodeId) {
         cluster.cut(node, other);
     }
 }
+
+#[test]
+fn a_restarted_cluster_has_a_leader_before_the_election_timeout() {
+    for seed in 0..6 {
+        let (mut cluster, ..) = elected(Cluster::builder().seed(seed));
+        // With odd seeds, the voter that would campaign first stays away.
+        for (index, node) in cluster.nodes().into_iter().enumerate() {
+            let down = if index == 0 && seed % 2 == 1 { LONG } else { SECOND };
+            cluster.crash(node, None, down);
+        }
+        cluster.run_for(SECOND).expect("nothing breaks");
+        let started = cluster.now();
+        cluster.run_until(LONG, |it| it.leader()).expect("an election");
+        let time = cluster.now() - started;
+        assert!(time < 300 * MILLISECOND, "seed {seed}: {time:?}");
+    }
+}
+
+#[test]
+fn a_restarted_follower_does_not_depose_the_leader() {
+    for seed in 0..6 {
+        let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
+        let term = cluster.status(leader).unwrap().term;
+        cluster.crash(follower, None, SECOND);
+        cluster.run_for(3 * SECOND).expect("nothing breaks");
+        let status = cluster.status(follower).unwrap();
+        assert_eq!((status.leader, status.term), (Some(leader), term), "seed {seed}");
+    }
+}

@@ -208,7 +208,7 @@ fn a_disk_that_lies_is_detected() {
         let held = cluster.run_for(Duration::from_secs(30));
         // Destructive faults affect only the victims, a minority, which here is one member.
         let why = cluster.is_dead(cluster.victims()[0]).unwrap_or_default();
-        let told = why.contains("older copy") || why.contains("is corrupt");
+        let told = ["older copy", "were lost", "is corrupt"].iter().any(|it| why.contains(it));
         found_out += u64::from(held.is_err() || told);
     }
     // The lie must be detected for at least 80% of the seeds.

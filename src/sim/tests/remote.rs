@@ -115,9 +115,12 @@ fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
     // at most one burst per tick of 50 ms, so a burst of 1 lowers the limit of 40 per second to 20.
     for (limit, burst, per_second) in [(20, 2, 15), (40, 1, 12)] {
         for results in writes_around_an_outage(limit, burst, per_second) {
-            let last = results.last().expect("it has written");
-            // The last write takes only a few round trips, so no backlog is left.
-            assert!(last.0.is_ok() && last.1 <= 4 * FAR, "{last:?} at a limit of {limit}");
+            // A write that takes only a few round trips shows that no backlog is left. A broken
+            // connection causes a new one for some seconds, so it need not be the very last write.
+            let latest = &results[results.len() - 10 * per_second as usize..];
+            assert!(latest.iter().all(|(result, _)| result.is_ok()), "at a limit of {limit}");
+            let shortest = latest.iter().map(|(_, took)| *took).min().expect("it has written");
+            assert!(shortest <= 4 * FAR, "{shortest:?} at a limit of {limit}");
         }
     }
 }

@@ -22,7 +22,7 @@ pub enum StoreError {
     Commit(#[source] BoxError),
     /// The records are not those that were committed. Test the implementation with
     /// [`check`](super::check()), and
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "the store is corrupt: {reason}; test its implementation with `store::check`, and let the \
          member rejoin with an empty store under a new id"

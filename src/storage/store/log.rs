@@ -7,6 +7,9 @@
 //!
 //! The *parts* of a write are its snapshot steps, its local record, its entries and its hard state,
 //! in that order.
+//!
+//! Obsolete records are removed in steps, because removing them all at once would delay a write. A
+//! store can be opened at any stage of a stepwise removal.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +31,10 @@ use super::{
     },
 };
 use crate::{
-    base::id::{Boot, ClusterId, NodeId, StoreId},
+    base::{
+        collections::SlabMap,
+        id::{Boot, ClusterId, NodeId, StoreId},
+    },
     core::{
         node::{DiskUse, Restored, RestoredSnapshot, SnapshotWrite, Write},
         wire::LogEntry,
@@ -62,7 +68,7 @@ pub struct StoreLog {
     store: Mutex<Box<dyn Store>>,
     header: Header,
     /// A summary of each record except the header, by key.
-    summaries: BTreeMap<u64, Summary>,
+    summaries: SlabMap<u64, Summary>,
     /// The snapshot that is being written, or is finished but not installed.
     staged: Option<Staged>,
     usage: DiskUse,
@@ -136,7 +142,7 @@ impl StoreLog {
             store: Mutex::new(Box::new(store)),
             // The replay computes the digest again, for the comparison below.
             header: Header { digest: 0, ..header },
-            summaries: BTreeMap::new(),
+            summaries: SlabMap::new(),
             staged: None,
             usage: DiskUse::default(),
             commits,

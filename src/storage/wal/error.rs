@@ -70,10 +70,10 @@ pub enum WalError {
         dir: PathBuf,
     },
     /// Durable data is corrupt. The store was not modified. A `Member` that has peers repairs
-    /// itself; otherwise [replace the member](crate::manual::problems#replacing-a-member).
+    /// itself; otherwise [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "{} is corrupt at byte {offset}: {reason}; nothing was changed; keep the directory for \
-         analysis, and see \"Damaged stores\" in docs/storage.md",
+         analysis, and see \"Damaged stores\" in docs/operating.md",
         file.display()
     )]
     Corrupt {
@@ -85,10 +85,10 @@ pub enum WalError {
         reason: String,
     },
     /// A file listed in the manifest is missing. Put it back, or
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "{} is missing although the manifest lists it: restore the file, or see \"Damaged stores\" \
-         in docs/storage.md",
+         in docs/operating.md",
         file.display()
     )]
     Missing {
@@ -96,10 +96,10 @@ pub enum WalError {
         file: PathBuf,
     },
     /// The directory contains segments or snapshots, but no manifest. Put the manifest back, or
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "{} has {file} but no MANIFEST: restore the manifest or, only if the data is not needed, \
-         replace the store (see \"Damaged stores\" in docs/storage.md)",
+         replace the store (see \"Damaged stores\" in docs/operating.md)",
         dir.display()
     )]
     ManifestMissing {

@@ -1,5 +1,8 @@
 //! The open log: appending batches to segments, and scheduling maintenance tasks
 //! (docs/design/storage.md).
+//!
+//! Writes to a deleted file succeed, but no restart finds them. The log therefore checks after each
+//! sync that the active segment still has a link, and an idle member checks it periodically.
 
 mod install;
 mod room;
@@ -116,6 +119,9 @@ pub struct Wal {
     buffer: Sectors,
     /// A moving average of the size of a batch, on which the size of new segments depends.
     usual_batch_bytes: u64,
+    /// The calls of [`resume_chores`](Self::resume_chores) for which the log still counts as busy,
+    /// because it has started a segment.
+    busy_checks_left: u32,
     /// The number of batches that were synced since the log was opened.
     syncs: u64,
 }
@@ -239,6 +245,7 @@ impl Wal {
             poisoned: None,
             buffer: Sectors::default(),
             usual_batch_bytes: 0,
+            busy_checks_left: 0,
             syncs: 0,
             manifest,
         };
@@ -329,7 +336,8 @@ impl Wal {
     }
 
     /// Returns a task that checks a bounded part of the full segments and retained snapshots for
-    /// bit rot. The caller decides how often to call this.
+    /// bit rot. Call this about once a second: a log that has become quiet also gives up its
+    /// surplus spares here.
     ///
     /// Returns `None` if the previous scrub task is still running, or if there is nothing to check
     /// yet. After a lack of space, descriptors or memory, it first returns the task to be retried.
@@ -618,6 +626,7 @@ impl Wal {
 
         debug_assert!(length >= bytes, "the new segment must hold its first batch");
         self.spares.swap_remove(at);
+        self.busy_checks_left = BUSY_CHECKS;
         self.active = Some(Active::new(file, 0));
         self.segments.push_back(Segment {
             sequence,
@@ -732,3 +741,6 @@ fn is_same_task(one: &Work, other: &Work) -> bool {
 pub(super) const SPARE_PREFIX: &str = "spare-";
 /// The number of snapshots to retain: the current one and its predecessor.
 const SNAPSHOTS_KEPT: usize = 2;
+/// The periodic checks without a new segment after which a log is quiet. They take about as long as
+/// the shortest gap between two snapshots.
+const BUSY_CHECKS: u32 = 10;

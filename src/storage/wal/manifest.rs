@@ -1,5 +1,9 @@
 //! The manifest: a small file that lists the store's live files. For the layout, see
 //! docs/design/storage.md, "Manifest".
+//!
+//! Starting a segment needs a new manifest, for which a full disk would have no space. If the file
+//! system reports its free space, the log therefore allocates the next `MANIFEST.tmp` in advance,
+//! and later overwrites it in place.
 
 use std::{io, path::Path};
 

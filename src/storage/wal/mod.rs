@@ -11,6 +11,8 @@
 //!
 //! The log is stored in preallocated files, the *segments*, and a *manifest* lists the live
 //! segments and snapshots. An error is *transient* if [`WalError::is_passing`] says so.
+//!
+//! The log needs write access only to the directory, `LOCK`, the active segment and the spares.
 
 mod backlog;
 mod chore;

@@ -2,6 +2,9 @@
 //!
 //! A data directory can be shared with other programs, so an entry belongs to the store only if
 //! its whole name is one that the log generates.
+//!
+//! Each snapshot gets the next serial. Two snapshots with the same index and term thus have
+//! different names, so renaming the second into place never replaces a live file.
 
 use crate::storage::wal::{
     log::SPARE_PREFIX,

@@ -378,7 +378,7 @@ fn remove_unreferenced(
                     opened => opened.map_err(|error| WalError::io("open", &path, error))?,
                 };
                 let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
-                let keep = sizing.wants_spare(length, spares.len());
+                let keep = sizing.wants_spare(length, &spares);
                 if keep {
                     spares.push(Spare { name: name.clone(), length });
                 }

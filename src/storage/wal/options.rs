@@ -16,7 +16,9 @@ pub struct WalOptions {
     /// existing log. The default of 32 MiB is lowered to as little as 4 MiB while snapshots and
     /// writes are small, so that a small state wastes little space. Any other value is not lowered.
     pub segment_bytes: u64,
-    /// The maximum number of *spares*: obsolete segments that are kept for reuse.
+    /// The maximum number of *spares*: obsolete segments that are kept for reuse. With the defaults
+    /// of this and of `segment_bytes`, a busy log keeps up to 256 MiB of them, or a quarter of the
+    /// free space if that is less.
     pub spares_max: usize,
     /// Whether [`Restored::entries`](crate::node::Restored::entries) holds only the last 2 MiB of
     /// the committed entries. [`Node::open`](crate::node::Node::open) then reads and applies the

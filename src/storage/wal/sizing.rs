@@ -1,10 +1,11 @@
 //! The size of segments, and the number of spares (docs/design/storage.md, "Segments").
 //!
 //! A segment is removed only as a whole, so a small state needs small segments. Starting a segment
-//! costs several syncs, so large batches need large segments.
+//! costs several syncs, so large batches need large segments. A new segment is written twice, first
+//! with zeros, so a busy log must reuse all that a snapshot frees.
 
 use crate::storage::wal::{
-    WalOptions, manifest::Manifest, options::SEGMENT_BYTES_DEFAULT, recover::Segment,
+    WalOptions, log::Spare, manifest::Manifest, options::SEGMENT_BYTES_DEFAULT, recover::Segment,
 };
 
 /// The size and number of new and spare segments that suit the present state of a log.
@@ -16,6 +17,8 @@ pub(super) struct Sizing {
     /// The size of the largest segment that is created or kept as a spare.
     length_max: u64,
     spares_max: usize,
+    /// The space that spares beyond `spares_max` may take while the log is busy.
+    surplus_bytes: u64,
 }
 
 impl Sizing {
@@ -42,13 +45,30 @@ impl Sizing {
         }
         let log_bytes: u64 = segments.map(|segment| segment.length).sum();
         let next_segment_bytes = log_bytes.max(FIRST_SEGMENT_BYTES).min(length_max);
-        Self { next_segment_bytes, length_max, spares_max }
+        Self { next_segment_bytes, length_max, spares_max, surplus_bytes: 0 }
     }
 
-    /// Returns `true` if an obsolete segment of `length` is worth keeping beside `spares` others.
-    /// It must be at least as large as a new segment would be, and must not exceed the maximum.
-    pub(super) fn wants_spare(self, length: u64, spares: usize) -> bool {
-        (self.next_segment_bytes..=self.length_max).contains(&length) && spares < self.spares_max
+    /// Allows further spares, unless the application has chosen their number or size. They leave
+    /// most of the `free_bytes` to snapshots and to other programs.
+    pub(super) fn when_busy(self, options: &WalOptions, free_bytes: u64) -> Self {
+        let default = WalOptions::default();
+        if (options.segment_bytes, options.spares_max)
+            != (default.segment_bytes, default.spares_max)
+        {
+            return self;
+        }
+        Self { surplus_bytes: SURPLUS_BYTES_MAX.min(free_bytes / 4), ..self }
+    }
+
+    /// Returns `true` if an obsolete segment of `length` is worth keeping beside `spares`. It must
+    /// be at least as large as a new segment would be, and must not exceed the maximum.
+    pub(super) fn wants_spare(self, length: u64, spares: &[Spare]) -> bool {
+        let is_usual = (self.next_segment_bytes..=self.length_max).contains(&length)
+            && spares.len() < self.spares_max;
+        // The sizes follow the batches, and a busy log must not drop all spares when those vary.
+        let is_surplus = length >= self.next_segment_bytes / 2
+            && spares.iter().map(|spare| spare.length).sum::<u64>() + length <= self.surplus_bytes;
+        is_usual || is_surplus
     }
 }
 
@@ -65,4 +85,7 @@ const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 /// is under heavy load.
 const SMALL_SPARES_MAX: usize = 2;
 /// The number of usual batches over which the cost of starting a segment is spread.
-const BATCHES_PER_SEGMENT: u64 = 8;
+const BATCHES_PER_SEGMENT: u64 = 24;
+/// The most space for the spares of a busy log: twice what it fills between two snapshots of a
+/// small state.
+const SURPLUS_BYTES_MAX: u64 = 256 << 20;

@@ -2,6 +2,9 @@
 //! (docs/design/storage.md, "Watermark").
 //!
 //! Invariant: it can be stale or missing, but is never ahead of the durable log.
+//!
+//! `MemoryFs`, the simulator's file system, discards the watermark, so simulated crashes cover the
+//! case in which it is lost.
 
 use std::path::Path;
 

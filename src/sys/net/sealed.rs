@@ -3,6 +3,9 @@
 //!
 //! Invariants: no byte is returned before its whole record is verified. An idle connection holds no
 //! buffer.
+//!
+//! The content of a record is smaller than Noise allows, because a receiver sees progress only with
+//! each complete record, and a slow link must not look silent.
 
 use std::{
     fmt,

@@ -4,7 +4,6 @@
 //! woken, and are dropped when the host stops.
 
 use std::{
-    collections::BTreeMap,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Weak},
@@ -15,7 +14,7 @@ use async_task::Runnable;
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 
-use crate::sys::task::HostSignal;
+use crate::{base::collections::SlabMap, sys::task::HostSignal};
 
 /// A running task. Dropping this cancels it: the host drops its future in the next turn.
 pub(crate) type Task = async_task::Task<()>;
@@ -32,7 +31,7 @@ struct ExecutorState {
     /// The tasks to poll in the next turn, in the order of their wake-ups.
     woken: Vec<Runnable>,
     /// The wakers of all unfinished tasks, through which they are dropped when the host stops.
-    unfinished: BTreeMap<u64, Waker>,
+    unfinished: SlabMap<u64, Waker>,
     last_id: u64,
     is_stopped: bool,
 }

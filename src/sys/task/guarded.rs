@@ -4,6 +4,23 @@
 //! the process. Any task may turn out to be the last owner of a value, so values of the application
 //! are wrapped where they enter the crate, and not where they are dropped. The panic hook still
 //! reports each panic.
+//!
+//! A panic has these effects:
+//!
+//! - It is ignored in a waker, the `wake` of a gateway, the callback of a failure policy, and their
+//!   destructors.
+//! - It is also ignored in the destructor of a panic's payload, of an `Anchor`, its call or its
+//!   error, or of the owner of `Bytes` in a claim, a registration or `create` of a `Service`.
+//! - It loses one log record or sample in the logger of a service, a task, the transport or the
+//!   ZooKeeper listener, and in the recorder of a recipe's or an anchor's metrics.
+//! - In a call to an `Anchor` or the function that dials a stream, that attempt fails, and is
+//!   repeated.
+//! - In a write to the disk or to a `Store`, the member stops, as after a failed write.
+//! - The member also stops for a panic in the rest of a turn: in the node's logger or recorder, a
+//!   `Transport`, a reply callback, or the owner of other `Bytes`. On the application's own loop,
+//!   the panic propagates to the caller of `turn`.
+//! - So it does for one in the controller with its logger and `configure`, the `Display` of an
+//!   anchor's error, a TLS provider, or any code of this crate.
 
 use std::{
     mem,

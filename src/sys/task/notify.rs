@@ -6,7 +6,6 @@
 //! The crate `event-listener` runs wakers under its lock, and so deadlocks if one drops a listener.
 
 use std::{
-    collections::BTreeMap,
     future::{Future, poll_fn},
     mem,
     sync::{
@@ -18,7 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::sys::task::wake;
+use crate::{base::collections::SlabMap, sys::task::wake};
 
 /// The tasks that wait for one piece of state to change. Clones refer to the same set.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +34,7 @@ struct Waiters {
 /// The wakers, under keys that grow in the order of subscription. They are woken in that order.
 #[derive(Debug, Default)]
 struct WakerMap {
-    wakers: BTreeMap<u64, Waker>,
+    wakers: SlabMap<u64, Waker>,
     last_key: u64,
 }
 

@@ -1,8 +1,12 @@
 //! Waiting for futures, and waking their tasks.
+//!
+//! A blocking wait that detects a deadlock panics, and does not return an error, because several
+//! blocking calls have no error to return. Besides, a loop that ignored the error would stall again
+//! at each call.
 
 use std::{
     io::{self, Write as _},
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -12,10 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_lite::future::or;
-use futures_util::FutureExt;
 use parking::Parker;
 use parking_lot::Mutex;
+use pin_project_lite::pin_project;
 use slog::Logger;
 
 use super::guarded;
@@ -163,18 +166,59 @@ pub(crate) fn block_on<T>(
 pub(crate) trait Until: Future + Sized {
     /// Runs this future, or returns the output of `interrupt` as an error if that completes first.
     ///
-    /// For a choice between futures with one kind of output, use [`or`]. Both prefer the left side
+    /// For a choice between futures with one kind of output, use `or`. Both prefer the left side
     /// if both are ready, so a simulation is reproducible.
     fn until<I: Future>(
         self,
         interrupt: I,
     ) -> impl Future<Output = Result<Self::Output, I::Output>> {
         // An `async fn` would store both futures twice, which multiplies when calls are nested.
-        or(self.map(Ok), interrupt.map(Err))
+        Interruptible { future: Some(self), interrupt: Some(interrupt) }
     }
 }
 
 impl<F: Future> Until for F {}
+
+pin_project! {
+    /// The future of [`Until::until`]. Library combinators would compile some twenty functions for
+    /// each call. The side that completes is dropped at once, to release what it holds.
+    struct Interruptible<F, I> {
+        #[pin]
+        future: Option<F>,
+        #[pin]
+        interrupt: Option<I>,
+    }
+}
+
+impl<F: Future, I: Future> Future for Interruptible<F, I> {
+    type Output = Result<F::Output, I::Output>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(output) = poll_and_drop(this.future, context) {
+            return Poll::Ready(Ok(output));
+        }
+        match poll_and_drop(this.interrupt, context) {
+            Poll::Ready(output) => Poll::Ready(Err(output)),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
+/// Polls the future in `slot`, and drops it if it completes.
+fn poll_and_drop<F: Future>(
+    mut slot: Pin<&mut Option<F>>,
+    context: &mut Context<'_>,
+) -> Poll<F::Output> {
+    let Some(future) = slot.as_mut().as_pin_mut() else {
+        unreachable!("a future is not polled after it has completed")
+    };
+    let poll = future.poll(context);
+    if poll.is_ready() {
+        slot.set(None);
+    }
+    poll
+}
 
 /// Wakes a task.
 pub(crate) fn wake(waker: Waker) {

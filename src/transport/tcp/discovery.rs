@@ -3,6 +3,11 @@
 //!
 //! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
 //! [`ANY_HOST`]. It is opaque to this module, and so is the response.
+//!
+//! A `Member` and a standalone host each accept only one of these ids, so they do not answer each
+//! other's requests. A responder of the other kind, or of a release without the exchange, refuses
+//! the hello as addressed to another member. The welcome with that refusal still tells the
+//! initiator the responder's id.
 
 use std::{
     fmt, io,

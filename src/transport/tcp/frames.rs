@@ -5,6 +5,9 @@
 //!
 //! Invariant: above `EAGER_BYTES`, the buffer for a frame is at most twice the bytes received, plus
 //! `READ_BYTES_MIN`.
+//!
+//! The checksum of a frame's length immediately detects a stream that has lost track of the frame
+//! boundaries.
 
 use std::{
     io::{self, IoSlice, Read, Write},

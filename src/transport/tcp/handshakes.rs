@@ -6,9 +6,21 @@
 //!
 //! A *step* accepts one connection, or processes the bytes that have arrived for one handshake. The
 //! *backlog* is the kernel's queue of connections that wait to be accepted.
+//!
+//! A handshake is in one of four stages, of which the first three share the limit `handshakes_max`.
+//!
+//! A *silent* one has received neither a complete hello nor the start of TLS. The oldest is evicted
+//! for a new connection, after a short grace period. One in *TLS* or of a *client* is never
+//! evicted, and clients may use only half of the limit, so that the hellos of members can still be
+//! read. Those of *members* have their own limit, at which the oldest is evicted.
+//!
+//! The event loop that runs the handshakes also carries the heartbeats, which a flood of expensive
+//! TLS handshakes must not delay. Each iteration of the loop therefore spends a limited time on
+//! handshakes. It takes those of members first, and accepts new connections last, so that the
+//! handshakes that have begun finish in time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::VecDeque,
     io::{self, Read as _, Write as _},
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -28,7 +40,11 @@ use super::{
     status::InboundStatus,
 };
 use crate::{
-    base::{collections::SmallMap, config::MEMBERS_MAX, id::NodeId},
+    base::{
+        collections::{SlabMap, SlabSet, SmallMap},
+        config::MEMBERS_MAX,
+        id::NodeId,
+    },
     sys::net::{DescriptorBudget, LogRateLimiter, Registration, Stream},
 };
 
@@ -44,11 +60,11 @@ pub(super) struct Handshakes {
     budget: DescriptorBudget,
     /// The handshakes, other than those of members, that use a descriptor from the reserve for the
     /// store and the members.
-    reserved: BTreeSet<usize>,
+    reserved: SlabSet<usize>,
     /// By socket number, which is also the order of age and of deadlines.
-    pending: BTreeMap<usize, Pending>,
+    pending: SlabMap<usize, Pending>,
     /// The numbers of the pending handshakes in each [`Stage`].
-    stages: [BTreeSet<usize>; 4],
+    stages: [SlabSet<usize>; 4],
     /// The handshakes that have had an event since their last step.
     ready: VecDeque<usize>,
     /// The socket number for the next connection. Numbers are never reused.
@@ -107,10 +123,10 @@ impl Handshakes {
     pub(super) fn new(listener: Listener, options: &TcpOptions) -> io::Result<Self> {
         let this = Self {
             budget: DescriptorBudget::current(),
-            reserved: BTreeSet::new(),
+            reserved: SlabSet::new(),
             listener,
             accepts_at: Duration::ZERO,
-            pending: BTreeMap::new(),
+            pending: SlabMap::new(),
             stages: Default::default(),
             ready: VecDeque::new(),
             next_number: FIRST_NUMBER,
@@ -285,7 +301,7 @@ impl Handshakes {
             || self.pending.len() - self.stage(Stage::Member).len() >= self.shared_max(options)
     }
 
-    fn stage(&self, stage: Stage) -> &BTreeSet<usize> {
+    fn stage(&self, stage: Stage) -> &SlabSet<usize> {
         &self.stages[stage as usize]
     }
 

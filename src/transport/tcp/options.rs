@@ -61,6 +61,9 @@ pub struct TcpOptions {
     /// connections cannot lock out the others.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
+    ///
+    /// Members have a separate limit, so clients cannot crowd them out. With TLS, however, their
+    /// handshakes share one queue.
     pub clients_max: usize,
     /// The local IP addresses at which remote clients may connect without a secret or certificate,
     /// if the port accepts such clients at all. Members are not affected. An unspecified address

@@ -7,6 +7,21 @@
 //! An *attempt* resolves the peer's address, connects, and performs the handshake. The peer *makes
 //! contact* when it opens a connection of its own to this member. A discovery request uses a
 //! [`Peer`] of its own for one request and its response.
+//!
+//! `TcpHandle::connect` gives a peer a new address, closes the open connection, and forgets the
+//! last address that worked. A `Member` that learns a new address from the cluster keeps both
+//! instead. That address may not lead to the peer yet, because this member's DNS may still return
+//! an old IP address for it.
+//!
+//! A connection that is kept may lead to a process that has died without closing it, so the member
+//! marks the connection as *suspect* until the peer's next answer. A suspect connection is closed
+//! as soon as a running peer would have answered the next probe, long before `silence_max`.
+//!
+//! A new incoming connection from a peer proves that the peer is running. This member then stops
+//! backing off from the peer, and restarts an attempt or a connection that probably leads to an
+//! address which the peer has left (`Peer::contacted`). Any other open connection to the peer
+//! becomes suspect, because the peer may have restarted behind a firewall that silently drops the
+//! packets of the old connection.
 
 use std::{
     collections::VecDeque,

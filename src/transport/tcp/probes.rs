@@ -16,7 +16,7 @@ use super::{
     outbound::Peer,
 };
 use crate::base::{
-    collections::{CollectOrdered, SmallMap, SmallMapExt},
+    collections::{SmallMap, SmallMapExt},
     config::MEMBERS_MAX,
 };
 
@@ -103,7 +103,7 @@ impl Probes {
         if self.names.values().all(|name| name.due.is_empty()) {
             return;
         }
-        let used = self.requests().map(|peer| peer.number()).collect_set();
+        let used: Vec<usize> = self.requests().map(|peer| peer.number()).collect();
         // Each connection has a number by which the event loop knows it. The numbers up to
         // `peers_max` belong to the listener and to regular peers.
         let first = local.options.peers_max + 1;

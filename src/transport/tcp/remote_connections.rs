@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     base::{
+        collections::SlabMap,
         cost::Spent,
         flow::TURN_WORK_MAX,
         id::NodeId,
@@ -50,7 +51,7 @@ pub(super) struct RemoteConnections {
     /// The number of connections from each IP address that has any.
     by_address: HashMap<IpAddr, usize, FixedState>,
     /// The source addresses of the connections without encryption, by socket number.
-    pub(super) unencrypted: BTreeMap<usize, IpAddr>,
+    pub(super) unencrypted: SlabMap<usize, IpAddr>,
     /// The connections that may have work to do, so that a turn need not visit thousands of idle
     /// ones.
     touched: Vec<usize>,
@@ -393,7 +394,11 @@ impl RemoteConnection {
     }
 
     /// Returns the event for a message. A login is handled here, so the node gets no password.
-    fn handle_message(&mut self, message: ClientMessage, local: &LocalContext) -> ConnectionEvent {
+    fn handle_message(
+        &mut self,
+        mut message: ClientMessage,
+        local: &LocalContext,
+    ) -> ConnectionEvent {
         if let ClientPayload::Login { user, password } = &message.what {
             // A login is not verified. A wrong password yields an identity that no ACL lists.
             if let Ok(id) = DigestId::of_password(user, password.expose()) {
@@ -403,7 +408,7 @@ impl RemoteConnection {
             self.identities.truncate(Identities::MAX - 1);
             return ConnectionEvent::Authenticated(with_superuser(self.identities.clone(), local));
         }
-        self.backlog.received(&message);
+        self.backlog.received(&mut message);
         ConnectionEvent::Message(Box::new(message))
     }
 

@@ -93,7 +93,8 @@ impl Responder {
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
         if hello.is_member && has_member_certificate(stream, &local.options) == Some(false) {
-            let subject = stream.certificate().and_then(crate::transport::tls::subject).unwrap_or_default();
+            let subject =
+                stream.certificate().and_then(crate::transport::tls::subject).unwrap_or_default();
             let claimed = format!("{hello}, as {subject}");
             return Err(Rejection { claimed, ..TcpRefusal::Untrusted.into() });
         }
@@ -225,9 +226,10 @@ impl From<io::Error> for Rejection {
         match error.kind() {
             // `Stream` reports TLS errors as invalid data.
             #[cfg(feature = "tls-no-provider")]
-            io::ErrorKind::InvalidData => {
-                Self { claimed: crate::transport::tls::explain(error), ..TcpRefusal::Untrusted.into() }
-            }
+            io::ErrorKind::InvalidData => Self {
+                claimed: crate::transport::tls::explain(error),
+                ..TcpRefusal::Untrusted.into()
+            },
             // The initiator has closed or reset the connection, which counts like a timeout.
             _ => TcpRefusal::Late.into(),
         }

@@ -145,8 +145,8 @@ impl Connection {
         is_overdue && expires_soon
     }
 
-    /// Returns whether the output must wait for the next renewal (docs/design/recovery.md,
-    /// "ZooKeeper clients").
+    /// Returns whether the output must wait for the next renewal (docs/design/anchor.md, "ZooKeeper
+    /// clients").
     ///
     /// A client trusts its session for two thirds of the timeout after each packet. With automatic
     /// recovery (`is_replaceable`), another cluster may grant the same locks after `session.until`,

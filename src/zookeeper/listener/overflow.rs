@@ -1,5 +1,8 @@
 //! The connections that were accepted beyond a connection limit (docs/design/zookeeper.md,
 //! "Four-letter words").
+//!
+//! The listener keeps only a few of them. To make room for a new one, it closes the oldest that has
+//! sent nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,12 +8,13 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::world::{World, create, delete, get, set};
+use crate::zookeeper::code::EventType;
 use crate::{
     base::{
         op::{Op, Txn},
         path::Path,
     },
-    zookeeper::{backlog::NotificationBacklog, code::EventType, listings::Listings, record::*, *},
+    zookeeper::{backlog::NotificationBacklog, listings::Listings, record::*, *},
 };
 
 /// Clients with a recursive watch on many znodes, clients that may write those, and a bystander.

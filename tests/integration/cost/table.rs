@@ -1,4 +1,4 @@
-//! The column "cost" of docs/recipes.md. Each entry is rebuilt from the requests of workers.
+//! The column "cost" of docs/jobs.md. Each entry is rebuilt from the requests of workers.
 //!
 //! For each row, the test runs the recipe that the first column names, counts the requests that the
 //! member receives, and formats the counts in the words of the manual. Where a cost has a fixed and
@@ -16,7 +16,7 @@ use super::{
 
 #[test]
 fn every_cost_in_the_manual_is_the_measured_one() {
-    let manual = include_str!("../../../docs/recipes.md");
+    let manual = include_str!("../../../docs/jobs.md");
     let table = manual.lines().skip_while(|line| !line.ends_with("| cost |"));
     // Skip the heading and the line below it. In a row, cell 1 is the need, and cell 4 the cost.
     let rows: Vec<_> = table.skip(2).take_while(|line| line.starts_with('|')).collect();

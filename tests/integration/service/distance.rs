@@ -4,6 +4,24 @@
 //! That page gives two formulas for the shortest TTL that keeps a job running: one under a steady
 //! leader, and one across an election. The tests hold a lock with exactly these TTLs in the
 //! simulator.
+//!
+//! The formulas add up these steps, where R is the round trip and C the latency of a sync:
+//!
+//! - A write on a follower takes 2R + 3C: R/2 to forward the write, R to replicate it, and R/2 for
+//!   the message that it is committed; C for the sync of this write, and C each on the leader and a
+//!   follower for an earlier write that is still being synced.
+//! - A keep-alive takes 0.65 s + 2R + 3C: a write; 0.5 s for the renewal interval, for which the
+//!   leader holds the keep-alive; an allowance of three ticks, because keep-alives are submitted
+//!   and proposed only at ticks.
+//! - An election after a leader has fallen silent takes 1 s + 3R + 2C: 1 s for the election
+//!   timeout, which Raft randomizes up to twice its 500 ms; the messages of the pre-vote and the
+//!   vote; the syncs of the candidate and a voter.
+//! - The first commit of the new leader takes 0.1 s + 1.5R + 2C: two ticks until the new leader
+//!   proposes the resent keep-alive; the messages and syncs that commit it.
+//!
+//! The first keep-alive of a session can be sent only after the write that opens it, so those two
+//! steps together must also fit into the TTL. If the leader's process dies, the closed connection
+//! saves 1 s of the election.
 
 use std::{
     future::ready,
@@ -86,9 +104,9 @@ fn the_shortest_ttl_for_an_election_keeps_its_job() {
 #[test]
 #[ignore = "slow"]
 fn a_schedule_skips_no_run_because_recording_it_is_slow() {
-    // The schedule's first leader may start at any moment before a due time. Six delays in steps of
-    // half a second cover the interval of 3 s.
-    for phase in 0..6 {
+    // The schedule's first leader may start at any moment before a due time. Eight delays in steps
+    // of half a second cover the interval of 4 s.
+    for phase in 0..8 {
         expect_consecutive_runs(phase * SECOND / 2);
     }
 }
@@ -101,15 +119,16 @@ fn expect_consecutive_runs(delay: Duration) {
     let runs = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&runs);
     // An at-most-once run is recorded before it starts, which takes a slow write. That time must
-    // not count as lateness, of which this schedule allows none.
-    let schedule = Schedule::every(3 * SECOND).at_most_once().max_delay(Duration::ZERO);
+    // not count as lateness, of which this schedule allows none. The interval has room for the two
+    // writes of a run, each of which can take 1.8 s.
+    let schedule = Schedule::every(4 * SECOND).at_most_once().max_delay(Duration::ZERO);
     let _task = sim.spawn(service.schedule("/schedule", schedule, move |due, _| {
         recorded.lock().unwrap().push(due);
         ready(())
     }));
     sim.run_until(|| runs.lock().unwrap().len() == 6);
     let runs = runs.lock().unwrap();
-    assert!(runs.windows(2).all(|pair| pair[0] + 3 * SECOND == pair[1]), "{delay:?}: {runs:?}");
+    assert!(runs.windows(2).all(|pair| pair[0] + 4 * SECOND == pair[1]), "{delay:?}: {runs:?}");
 }
 
 #[test]

@@ -23,15 +23,14 @@ use super::fixture::{
 };
 
 /// The outcome of a job whose lock path lacks a permission.
-struct Denied {
-    error: Error,
+struct JobOutcome {
+    denied_right: Option<Rights>,
     has_run: bool,
-    service: Service,
 }
 
 /// Runs each kind of job on a member and on a remote client, without the permission `right`.
 /// `check` gets the outcome, and a function that counts the znodes in the lock's queue.
-fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync) {
+fn run_without(right: Rights, check: impl Fn(JobOutcome, &dyn Fn() -> usize) + Sync) {
     let (_cluster, member) = Members::single();
     let cases =
         [Access::Member, Access::Remote].map(|access| JobKind::ALL.map(|job| (access, job)));
@@ -44,15 +43,17 @@ fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync)
         member.put(&lock, "").wait().unwrap();
         member.client().set_acl(&lock, acl_without(right), None).wait().unwrap();
         let has_run = Cell::new(false);
-        let error = job.run(&service, lock.as_str(), |_| has_run.set(true)).unwrap_err();
-        assert_eq!(denied_right(&error), Some(right), "{error}");
-        assert!(!error.is_transient());
+        let error = job.run(&service, lock.as_str(), |_| has_run.set(true)).err();
+        let denied_right = error.map(|error| {
+            assert!(!error.is_transient());
+            denied_right(&error).unwrap_or_else(|| panic!("{error}"))
+        });
         let admin = member.client().with_identities(Identities::superuser());
         let contenders = || {
             let page = admin.list(List::of(lock.clone()), Consistency::Linearizable);
             page.wait().unwrap().children.len()
         };
-        check(Denied { error, has_run: has_run.get(), service }, &contenders);
+        check(JobOutcome { denied_right, has_run: has_run.get() }, &contenders);
     });
 }
 
@@ -68,27 +69,25 @@ fn denied_right(error: &Error) -> Option<Rights> {
 }
 
 #[test]
-fn a_lock_that_cannot_be_released_is_an_error() {
-    run_without(Rights::DELETE, |denied, contenders| {
-        assert!(denied.has_run && matches!(denied.error, Error::NotReleased(_)));
-        assert_eq!(contenders(), 1);
-        denied.service.close().wait().unwrap();
+fn a_lock_is_released_without_the_permission_to_delete() {
+    run_without(Rights::DELETE, |outcome, contenders| {
+        assert!(outcome.has_run && outcome.denied_right.is_none());
         assert_eq!(contenders(), 0);
     });
 }
 
 #[test]
 fn a_lock_that_cannot_be_read_reports_the_permission_and_leaves_no_znode() {
-    run_without(Rights::READ, |denied, contenders| {
-        assert!(!denied.has_run);
+    run_without(Rights::READ, |outcome, contenders| {
+        assert!(!outcome.has_run && outcome.denied_right == Some(Rights::READ));
         wait_until(|| contenders() == 0);
     });
 }
 
 #[test]
 fn a_lock_that_cannot_be_created_reports_the_permission() {
-    run_without(Rights::CREATE, |denied, contenders| {
-        assert!(!denied.has_run);
+    run_without(Rights::CREATE, |outcome, contenders| {
+        assert!(!outcome.has_run && outcome.denied_right == Some(Rights::CREATE));
         assert_eq!(contenders(), 0);
     });
 }

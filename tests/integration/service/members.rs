@@ -164,7 +164,9 @@ fn a_survivor_rescues_the_data_of_a_cluster_that_has_lost_its_quorum() {
     await_ready(&survivor);
     wait::until_ok("a write", || survivor.put("/value", "kept").wait());
     let lost = &founders.addresses()[1..];
-    assert!(matches!(survivor.rescue(lost), Err(RescueError::HasLeader { .. })));
+    // The write can be done before the member's controller has seen the leader. It then refuses
+    // for another reason.
+    wait_until(|| matches!(survivor.rescue(lost).unwrap_err(), RescueError::HasLeader { .. }));
 
     drop(members);
     wait::until_ok("the rescue", || survivor.rescue(lost));

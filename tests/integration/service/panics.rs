@@ -195,7 +195,7 @@ fn the_recorder_of_metrics_may_panic_at_the_report_of_a_timeout() {
 #[test]
 fn the_logger_may_panic_at_a_refused_connection() {
     let data = TempDir::new().unwrap();
-    let (logger, has_panicked) = fragile_logger("quorate::tcp");
+    let (logger, has_panicked) = fragile_logger("quorate::transport::tcp");
     let spawn = |calls| thread::spawn(|| block_on(calls));
     let member = start(builder(&data).logger(logger).anchor(Hanging::default(), spawn, &["/"]));
     has_panicked.store(false, SeqCst);

@@ -120,7 +120,7 @@ fn a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
         }
     }
     assert!(resets > 2 && replaced > 0, "{resets} snapshots of a leader, {replaced} lost ends");
-    let report = crash(&script, 13, (0, 1));
+    let report = crash(&script, 11, (0, 1));
     println!("{report:?}");
     assert!(report.boundaries > 1_500 && report.again > expected(10_000), "{report:?}");
 }

@@ -1,4 +1,4 @@
-//! The steps of the operator, as docs/deploying.md and docs/storage.md describe them.
+//! The steps of the operator, as docs/deploying.md and docs/operating.md describe them.
 
 use std::{cell::RefCell, collections::BTreeMap, fs, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! Every way in which a process can end, in every phase of its instance (docs/failures.md).
+//! Every way in which a process can end, in every phase of its instance (docs/anchors.md).
 //!
 //! Each case starts one to three instances, brings one into a `Phase`, ends it, and starts a
 //! replacement. The lock must then be granted again, unless the manual says that the case needs a

@@ -23,8 +23,8 @@ pub(in crate::sim) struct SubtreeStates {
     filter: Filter,
     /// Those that anyone may read.
     by_zxid: BTreeMap<Zxid, Znodes>,
-    /// The paths of all.
-    existing: BTreeMap<Zxid, BTreeSet<Path>>,
+    /// The path and the czxid of all.
+    existing: BTreeMap<Zxid, BTreeMap<Path, Zxid>>,
 }
 
 /// A mirror, and the result of applying its batches to an empty map.
@@ -51,8 +51,8 @@ impl SubtreeStates {
                 return;
             }
             let seen_by = |who| Contents::new(past.at(zxid).unwrap().seen_by(who), &self.filter);
-            let paths = seen_by(Identities::superuser()).map(|(path, _)| path);
-            self.existing.insert(zxid, paths.collect());
+            let all = seen_by(Identities::superuser());
+            self.existing.insert(zxid, all.map(|(path, znode)| (path, znode.stat.czxid)).collect());
             let znodes = seen_by(Identities::none());
             let znodes = znodes.map(|(path, content)| (path, MirroredZnode::of(content)));
             self.by_zxid.insert(zxid, znodes.collect());
@@ -108,8 +108,10 @@ impl CheckedMirror {
             };
             assert_eq!(change.kind, kind, "{change:?}");
             // The deletion of a hidden znode is found by a read, which may be later than the batch.
+            // A znode that the mirror could never read may have taken the path by then.
+            let czxid = stats[0].map(|stat| stat.czxid);
             let mut since = states.existing.range(zxid..);
-            let was_absent = since.any(|(_, paths)| !paths.contains(&change.path));
+            let was_absent = since.any(|(_, all)| all.get(&change.path).copied() != czxid);
             assert!(change.after.is_some() || was_absent, "{} exists", change.path);
         }
         assert!(self.applied == *self.mirror.znodes());

@@ -3,6 +3,9 @@
 //! Each machine creates a new znode every 2 s. A rescue or a restore starts the next history. Only
 //! the newest history may acknowledge writes, zxids must grow across histories, and no acknowledged
 //! write may be lost unless the scenario allows that.
+//!
+//! After every step, only the newest lineage may acknowledge writes, zxids must grow, and the
+//! membership may lack at most one voter.
 
 use std::{collections::BTreeMap, time::Duration};
 

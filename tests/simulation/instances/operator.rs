@@ -288,6 +288,8 @@ impl Run {
         }
         self.world.checks.forget_writes_after(backup_at);
         self.world.checks.voters = 0;
+        // The next cluster gives the votes to its founders.
+        self.world.listed = None;
     }
 
     pub(super) fn restore(&mut self, at: usize, backup: &[Bytes]) -> Result<(), String> {

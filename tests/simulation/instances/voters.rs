@@ -109,7 +109,6 @@ impl Run {
         self.set_voters((0..=founders).filter(|at| *at != 1))?;
         let (backup, taken_at) = self.take_backup()?;
         self.lose_everything(taken_at);
-        self.world.listed = None;
         self.world.checks.histories_allowed += 1;
         self.restore(0, &backup)
     }

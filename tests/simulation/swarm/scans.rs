@@ -7,6 +7,10 @@
 //! Under `SCANNED` are the marker `a`, which holds the version, the groups `g0` to `g2` with keys
 //! such as `g1/k0`, and the leased znode `z`. Version 0 is the empty subtree. Each key holds the
 //! version that has last put it.
+//!
+//! Between the first two pages of each scan, the scanning process writes the next version. The
+//! check `scans` requires that the result equals one version, that this version was current at the
+//! scan's zxid, and that it is no older than any version that was seen before the scan began.
 
 use std::{
     collections::BTreeMap,

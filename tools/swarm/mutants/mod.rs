@@ -3,6 +3,11 @@
 //!
 //! `RUSTFLAGS="--cfg quorate_mutants" cargo run --profile checked --all-features --example swarm --
 //! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N] [--record]`
+//!
+//! The recorded seed of a mutant is not trusted: it is run with and without the mutant every time.
+//!
+//! A check could be effective on only one kind of machine. The mutant `held-past-lease`, with which
+//! a holder ignores the deadline of its lease, must therefore be caught on each of the three kinds.
 
 mod member_scenarios;
 mod process;

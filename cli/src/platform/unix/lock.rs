@@ -413,19 +413,22 @@ impl<'a> Waiter<'a> {
         let mut read = client.exists(&Path::root(), Consistency::Linearizable);
         let path = self.path;
         let deadline = self.limit.and_then(|limit| self.start.checked_add(limit));
-        self.poll(|| match read.try_take() {
-            None if deadline.is_some_and(|deadline| Instant::now() >= deadline) && is_down() => {
+        let waker = Unpark::waker();
+        self.poll(|| match Pin::new(&mut read).poll(&mut Context::from_waker(&waker)) {
+            Poll::Pending
+                if deadline.is_some_and(|deadline| Instant::now() >= deadline) && is_down() =>
+            {
                 Some(Err(unreachable(path)))
             }
-            None => None,
-            Some(Ok(_)) => Some(Ok(())),
+            Poll::Pending => None,
+            Poll::Ready(Ok(_)) => Some(Ok(())),
             // A linearizable read times out if no leader can confirm it, so report that cause.
-            Some(Err(Error::Request(RequestError::TimedOut))) => {
+            Poll::Ready(Err(Error::Request(RequestError::TimedOut))) => {
                 Some(Err(Error::from(RequestError::NoLeader).into()))
             }
             // A denial by an ACL also shows that a quorum has answered.
-            Some(Err(error)) if error.op().is_some() => Some(Ok(())),
-            Some(Err(error)) => Some(Err(error.into())),
+            Poll::Ready(Err(error)) if error.op().is_some() => Some(Ok(())),
+            Poll::Ready(Err(error)) => Some(Err(error.into())),
         })?;
         self.response_time = RESPONSE_TIME_MIN;
         Ok(())
@@ -438,7 +441,7 @@ impl<'a> Waiter<'a> {
         granted: &Cell<Option<Term>>,
     ) -> Result<Term, Failure> {
         let path = self.path;
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let waker = Unpark::waker();
         let mut is_taken = false;
         let acquired = self.poll(|| match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Pending => granted.take().map(Ok),
@@ -496,6 +499,12 @@ impl<'a> Waiter<'a> {
 
 /// A waker that ends the pause between two steps of a [`Waiter`].
 struct Unpark(Thread);
+
+impl Unpark {
+    fn waker() -> Waker {
+        Waker::from(Arc::new(Self(thread::current())))
+    }
+}
 
 impl Wake for Unpark {
     fn wake(self: Arc<Self>) {

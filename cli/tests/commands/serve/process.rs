@@ -1,8 +1,9 @@
 //! The server as a process: its file descriptors, its output and its signals.
 //!
-//! The server keeps a share of its limit of open files from its clients (src/net/descriptors.rs),
-//! so the tests lower that limit with `ulimit` and open more connections than fit. `ruok`, `srvr`
-//! and `mntr` are ZooKeeper's four-letter words, which need no session.
+//! The server keeps a share of its limit of open files from its clients
+//! (src/sys/net/descriptors.rs), so the tests lower that limit with `ulimit` and open more
+//! connections than fit. `ruok`, `srvr` and `mntr` are ZooKeeper's four-letter words, which need no
+//! session.
 
 use std::{os::unix::net::UnixStream, process::Stdio};
 

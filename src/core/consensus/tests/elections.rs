@@ -218,6 +218,21 @@ fn a_transfer_gets_twice_the_lag_of_its_target_however_often_it_is_requested() {
 }
 
 #[test]
+fn a_target_that_has_the_whole_log_gets_one_and_a_half_election_timeouts_to_campaign() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[]);
+    cluster.elect(1);
+    cluster.tick_all(6);
+    cluster.isolate(3);
+    let mut ticks = 0;
+    while ticks == 0 || (cluster.node(1).is_transferring() && ticks < 100) {
+        cluster.node(1).transfer_leader(id(3)).unwrap();
+        cluster.tick_all(1);
+        ticks += 1;
+    }
+    assert_eq!(ticks, 15);
+}
+
+#[test]
 fn only_the_order_to_campaign_and_its_vote_requests_belong_to_a_transfer() {
     // raft gives this context to the vote requests of a transfer's target.
     let marked = |kind| RaftMessage { context: "CampaignTransfer".into(), ..message(kind, 3) };

@@ -290,8 +290,8 @@ fn the_leadership_moves_and_a_transfer_that_fails_ends() {
     cluster.isolate(3);
     cluster.node(2).transfer_leader(id(3)).unwrap();
     assert!(cluster.node(2).is_transferring());
-    // The transfer ends after an election timeout.
-    cluster.tick_all(11);
+    // The transfer ends after one and a half election timeouts.
+    cluster.tick_all(16);
     assert!(!cluster.node(2).is_transferring());
     cluster.propose(2, "goes on");
     assert_eq!(cluster.lead(), Some(2));

@@ -1,5 +1,5 @@
-//! The cases of a tie-break that need an exact order of messages (docs/design/tie-break.md, "The
-//! rules"). `sim::anchored::ties` has a model with random ones.
+//! The cases of a tie-break that need an exact order of messages (docs/design/anchor.md, "Rules of
+//! a tie-break"). `sim::anchored::ties` has a model with random ones.
 
 use super::*;
 

@@ -9,6 +9,10 @@ mod reply;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::{
+    Message as _,
+    encoding::{WireType, encode_varint, encoded_len_varint},
+};
 
 use crate::{
     base::{
@@ -21,7 +25,8 @@ use crate::{
         command::access::{acl_from_bytes, acl_to_bytes, identities_to_bytes, quota_to_proto},
         namespace::{
             Frozen,
-            digest::{Digest, Fingerprint},
+            digest::Digest,
+            digest::Fingerprint,
             history::{Change, Parent},
             lease::Lease,
             quota::Metered,
@@ -96,11 +101,12 @@ pub(super) fn cached_to_proto(
     }
 }
 
-/// Encodes a znode, with the quota that is set on it as `metered`.
-pub(super) fn znode_to_proto(znode: &Znode, metered: Option<&Metered>) -> proto::ZnodeRecord {
-    proto::ZnodeRecord {
-        path: text(znode.path()),
-        data: znode.shared_data(),
+/// Appends the item of a znode, with the quota that is set on it as `metered`. Its path and data
+/// are written from the znode, because a record would need an allocation for each.
+pub(super) fn put_znode(znode: &Znode, metered: Option<&Metered>, out: &mut Vec<u8>) {
+    let rest = proto::ZnodeRecord {
+        path: Bytes::new(),
+        data: Bytes::new(),
         stat: Some(stat_to_proto(&znode.stat())),
         next_sequence: znode.listing().next_sequence,
         since_us: znode.since_us(),
@@ -108,7 +114,32 @@ pub(super) fn znode_to_proto(znode: &Znode, metered: Option<&Metered>) -> proto:
         quota: metered.map(|metered| quota_to_proto(&metered.quota)),
         usage_nodes: metered.map_or(0, |metered| metered.usage.nodes),
         usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
+    };
+    // These are the first two fields. Empty data is omitted like any default value.
+    let fields = [(1, znode.path_bytes()), (2, znode.data())];
+    let fields = fields.iter().filter(|(_, bytes)| !bytes.is_empty());
+    let length = fields.clone().map(|(_, bytes)| field_bytes(bytes.len())).sum::<usize>()
+        + rest.encoded_len();
+    encode_varint(field_bytes(length) as u64, out);
+    // The field of a znode in a `SnapshotRecord`.
+    put_field_head(4, length, out);
+    for &(field, bytes) in fields {
+        put_field_head(field, bytes.len(), out);
+        out.extend_from_slice(bytes);
     }
+    rest.encode_raw(out);
+}
+
+/// Returns the encoded size of a field with `length` bytes of content, and a key of one byte.
+fn field_bytes(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
+}
+
+/// Appends the key and the length of such a field.
+fn put_field_head(field: u8, length: usize, out: &mut Vec<u8>) {
+    // A protobuf key has the field's number above the three bits of its wire type.
+    out.push(field << 3 | WireType::LengthDelimited as u8);
+    encode_varint(length as u64, out);
 }
 
 pub(super) fn change_to_proto(change: &Change) -> proto::ChangeRecord {

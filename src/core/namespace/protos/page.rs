@@ -1,12 +1,9 @@
 //! The encoding of a page of children.
 
 use bytes::{Buf, Bytes};
-use prost::{
-    Message as _,
-    encoding::{WireType, encode_varint, encoded_len_varint},
-};
+use prost::{Message as _, encoding::encode_varint};
 
-use super::{stat_from_proto, stat_to_proto, text};
+use super::{field_bytes, put_field_head, stat_from_proto, stat_to_proto, text};
 use crate::{
     base::{
         op::{Acl, Child, Page, Stat},
@@ -111,14 +108,10 @@ pub(in crate::core::namespace) fn put_child(
         data.map(<[u8]>::len),
         acl.as_ref().map(Bytes::len),
     ];
-    // A field has a key of one byte, its length and its content.
-    let field_bytes = |length: usize| 1 + encoded_len_varint(length as u64) + length;
     encode_varint(lengths.iter().map(|length| length.map_or(0, field_bytes) as u64).sum(), out);
     let put_head = |field: u8, out: &mut Vec<u8>| {
         if let Some(length) = lengths[usize::from(field - 1)] {
-            // A protobuf key has the field's number above the three bits of its wire type.
-            out.push(field << 3 | WireType::LengthDelimited as u8);
-            encode_varint(length as u64, out);
+            put_field_head(field, length, out);
         }
     };
     put_head(1, out);

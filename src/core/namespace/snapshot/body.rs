@@ -29,7 +29,7 @@ use crate::{
             digest::Fingerprint,
             history::History,
             lease::Lease,
-            names::Names,
+            names::NamesBuilder,
             protos::{
                 cached_to_proto, change_to_proto, end_to_proto, lease_to_proto, path,
                 reply_from_proto, session_to_proto, stat_from_proto, stat_to_proto,
@@ -40,6 +40,7 @@ use crate::{
             session::{Opener, Session},
             sessions::Sessions,
             snapshot::{COUNTER_MAX, change::decode_and_undo, check, version_under},
+            table::Batch,
             tree::Tree,
             znode::{Attributes, Listing, Special, Value, Znode, copy_bytes},
         },
@@ -62,6 +63,9 @@ pub(super) struct SnapshotBody {
     last_session_id: u64,
     /// The most recently read znode and its ancestors.
     open: Vec<Open>,
+    /// The finished znodes, which enter the tree together. That takes too long for a running
+    /// member, which has `None` here and inserts them one by one.
+    batch: Option<Batch>,
     /// A copy of the tree in which the changes read so far, which come newest first, are undone.
     past: Option<Tree>,
     /// The member's current tree. Equal values are shared with it, so that installing a snapshot
@@ -168,6 +172,7 @@ impl SnapshotBody {
             session: None,
             last_session_id: 0,
             open: Vec::new(),
+            batch: earlier.is_none().then(Batch::default),
             past: None,
             earlier,
         };
@@ -195,6 +200,9 @@ impl SnapshotBody {
         if part > Part::Znodes {
             while !self.open.is_empty() {
                 self.close_znode()?;
+            }
+            if let Some(batch) = self.batch.take() {
+                self.state.tree.fill(batch);
             }
         }
         self.part = part;
@@ -377,10 +385,11 @@ impl SnapshotBody {
         let is_root = path.is_root();
         self.check_stat(&stat, &item, is_root)?;
         // A znode enters the tree only after its descendants, and is in `open` until then.
-        let placed = (self.state.tree.len() + self.open.len()) as u64;
+        let placed = self.state.tree.len() + self.batch.as_ref().map_or(0, Batch::len);
+        let placed = (placed + self.open.len()) as u64;
         check(placed < self.state.widest.nodes_max, "there are more znodes than allowed")?;
         if is_root {
-            check(self.open.is_empty() && self.state.tree.len() == 0, "there is a second root")?;
+            check(placed == 0, "there is a second root")?;
         } else {
             // The order is depth-first, so the open znodes below the parent are complete.
             while self.open.last().map(|open| open.znode.path()) != path.parent_str() {
@@ -389,9 +398,8 @@ impl SnapshotBody {
             }
             let parent = self.open.last_mut().ok_or("the first znode is not the root")?;
             check(parent.znode.owner.is_none(), "an ephemeral znode has a child")?;
-            let last = parent.znode.names().and_then(Names::last);
-            check(last.is_none_or(|last| last < path.name()), "the znode is out of order")?;
-            parent.znode.add_child(path.name());
+            let names = parent.names.get_or_insert_default();
+            check(names.push(path.name()), "the znode is out of order")?;
         }
         if let Some(owner) = stat.owner {
             self.state.sessions.own(owner, path.shared());
@@ -419,6 +427,7 @@ impl SnapshotBody {
         check(quota.is_some() || (nodes, bytes) == (0, 0), "the znode's usage is not valid")?;
         self.open.push(Open {
             children: stat.children,
+            names: None,
             usage: quota::znode_usage(znode.data().len()),
             metered: quota.map(|quota| Metered { quota, usage: Usage { nodes, bytes } }),
             znode,
@@ -482,7 +491,10 @@ impl SnapshotBody {
 
     /// Finishes the innermost open znode, once all its descendants have been read.
     fn close_znode(&mut self) -> Result<(), &'static str> {
-        if let Some(open) = self.open.pop() {
+        if let Some(mut open) = self.open.pop() {
+            if let Some(names) = open.names {
+                open.znode.set_children(names.finish());
+            }
             check(
                 open.znode.children() == open.children,
                 "a previous znode has the wrong number of children",
@@ -495,7 +507,10 @@ impl SnapshotBody {
                 parent.usage.nodes += open.usage.nodes;
                 parent.usage.bytes += open.usage.bytes;
             }
-            self.state.tree.place(open.znode);
+            match &mut self.batch {
+                Some(batch) => self.state.tree.place_later(batch, open.znode),
+                None => _ = self.state.tree.place(open.znode),
+            }
         }
         Ok(())
     }
@@ -553,8 +568,10 @@ fn decode_recovery(head: &proto::SnapshotHead) -> Result<Option<ClusterWait>, &'
 
 /// A znode for which more descendants may follow.
 struct Open {
-    /// The number of children according to the stat. Those read so far are listed in `znode`.
+    /// The number of children according to the stat.
     children: u64,
+    /// The children that have been read so far.
+    names: Option<Box<NamesBuilder>>,
     /// The usage of the znode and its descendants read so far.
     usage: Usage,
     /// The recorded quota and usage.

@@ -15,8 +15,8 @@ use crate::{
     core::namespace::{
         Frozen,
         protos::{
-            cached_to_proto, change_to_proto, end_to_proto, lease_to_proto, session_to_proto,
-            znode_to_proto,
+            cached_to_proto, change_to_proto, end_to_proto, lease_to_proto, put_znode,
+            session_to_proto,
         },
         snapshot::version_under,
         walk::Walk,
@@ -121,7 +121,7 @@ impl Encoder {
             Next::Root => match state.tree.get(ROOT) {
                 Some(root) => {
                     // `metered` is the znode's quota and its usage, if it has a quota.
-                    put(out, Kind::Znode(znode_to_proto(root, state.tree.metered(ROOT))));
+                    put_znode(root, state.tree.metered(ROOT), out);
                     Next::Znode(Walk::below(root))
                 }
                 None => Next::Change,
@@ -129,7 +129,7 @@ impl Encoder {
             Next::Znode(walk) => match walk.next(&state.tree) {
                 Some(znode) => {
                     let metered = state.tree.metered(znode.path());
-                    put(out, Kind::Znode(znode_to_proto(znode, metered)));
+                    put_znode(znode, metered, out);
                     // The walk has advanced in place, so `next` stays as it is.
                     return true;
                 }

@@ -124,6 +124,41 @@ fn every_operation_needs_its_permission_alone_and_in_a_transaction() {
     assert!(refused > 200, "{refused}");
 }
 
+#[test]
+fn only_its_own_session_deletes_an_ephemeral_znode_without_the_permission() {
+    for release in [Release::V0_9, Release::V0_10] {
+        let mut fixture = Fixture::new();
+        fixture.ns.apply(Command::RaiseRelease { origin: None, release });
+        let [owner, other] = [1, 2].map(|number| fixture.open(secret(number), 10_000_000));
+        let grant = Op::Grant { ttl: std::time::Duration::from_secs(10) };
+        let Ok(Outcome::Granted { lease, .. }) = fixture.txn(owner, Seq::new(1), grant).result
+        else {
+            panic!("no lease");
+        };
+        let rights = Rights::CREATE;
+        let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+        let setup = Txn::all([
+            Op::SetAcl { path: Path::root(), acl, version: None },
+            create("/own", "", CreateMode::Ephemeral),
+            create("/leased", "", CreateMode::Leased(lease)),
+            create("/persistent", "", CreateMode::Persistent),
+        ]);
+        fixture.txn(owner, Seq::new(2), setup).result.unwrap();
+        let denied = Err(OpError::NoAuth { path: Path::root(), right: Rights::DELETE });
+        for (at, name) in (1..).zip(["/own", "/leased", "/persistent", "/missing"]) {
+            let txn = Txn::new(delete(name, None));
+            assert_eq!(fixture.plain(txn.clone()).result, denied);
+            assert_eq!(fixture.txn(other, Seq::new(at), txn.clone()).result, denied);
+            let seq = Seq::new(2 * at + 1).acked(2 * at);
+            assert_eq!(fixture.txn(owner, seq, txn.clone().for_zookeeper()).result, denied);
+            let result = fixture.txn(owner, Seq::new(2 * at + 2).acked(2 * at), txn).result;
+            let is_allowed = at <= 2 && release == Release::V0_10;
+            let expected = if is_allowed { Ok(Outcome::Deleted) } else { denied.clone() };
+            assert_eq!(result, expected, "{name} under {release}");
+        }
+    }
+}
+
 /// Checks each error that contains numbers or names, for callers with and without permission to
 /// read them.
 #[test]

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::{tree::created, *};
+use super::tree::created;
+use super::*;
 use crate::base::{op::Lifetime, release::Release};
 
 #[test]

@@ -212,7 +212,10 @@ fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
         assert_eq!(member.next(snapshot, "b").unwrap(), "old");
     }
     // Each undone change is reported as `UNDONE_BYTES` of work.
-    assert_eq!(member.scans.take_read_bytes() / crate::core::namespace::scans::UNDONE_BYTES, 12_000);
+    assert_eq!(
+        member.scans.take_read_bytes() / crate::core::namespace::scans::UNDONE_BYTES,
+        12_000
+    );
     member.write(Txn::all(vec![put("/c", "new"); 6_000]));
     member.scans.clear();
     assert_eq!(member.next(snapshot, "b"), expired(snapshot));

@@ -11,6 +11,14 @@
 //!
 //! An *answer* is the response of a process that the owner has asked. A *contact* is a report from
 //! any process, asked or not. All times are durations since a start that the owner chooses.
+//!
+//! A restart of a founder is no alternation between processes, because the earlier process never
+//! answers again. If a name has several addresses, those at which nothing listens are ignored. For
+//! example, `localhost` may resolve to an IPv4 and an IPv6 address, of which the founder uses one.
+//!
+//! The restore of a backup is an operator's decision, so a peer with data delays it only while that
+//! peer runs. If that peer's cluster has no leader, it causes no delay, because that cluster may be
+//! the one that the restore replaces.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

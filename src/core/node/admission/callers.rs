@@ -3,12 +3,17 @@
 //! The address of a self-healing server may have belonged to a server of another cluster. The
 //! server therefore asks to join only a cluster that it has *reached*: a member of that cluster has
 //! answered a probe at an address from the server's own configuration.
+//!
+//! A self-healing server could never get an answer that counts if its transport has no address of
+//! any peer, or if the caller's release answers no probes. In those two cases, it joins the cluster
+//! of any caller.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
 use super::{Action, Admission, Context};
 use crate::{
     base::{
+        collections::SlabSet,
         config::MEMBERS_MAX,
         id::{Lineage, NodeId, StoreId},
         mutant::Mutant,
@@ -25,7 +30,7 @@ pub(super) struct Callers {
     /// The clusters of which a member has answered at a configured address.
     reached_clusters: BTreeSet<Lineage>,
     /// The stores that have answered at a configured address.
-    reached_stores: BTreeSet<StoreId>,
+    reached_stores: SlabSet<StoreId>,
     /// The first caller that has the data of a cluster, and had not been reached when it called.
     first_caller: Option<CallingProcess>,
 }

@@ -1,5 +1,17 @@
 //! Comparison of the cluster with the members in the configuration (docs/design/identity.md,
 //! "Configured peers").
+//!
+//! During a conflict, writes, reads, new sessions and keep-alives are refused. Probes, membership
+//! changes, the status, and the member's local views, watches and images still work. A conflict
+//! lasts until the node restarts, or until the peer no longer reports such a lineage, for example
+//! because its directory was emptied.
+//!
+//! A `Member` lists its peers by address and not by member id, so its node sends none of these
+//! probes. The `Member` finds conflicts with its own probes, and reports them to the node.
+//!
+//! If a backup is restored on one server while the others start as empty founders, those can never
+//! bootstrap. A self-healing server that sees `Waiting::RestoredPeer` therefore reopens its store
+//! as that of a joining member, which the restored cluster adds and promotes.
 
 use std::{collections::BTreeSet, fmt};
 

@@ -122,6 +122,9 @@ impl Admission {
             recipients.extend(self.identity.awaiting_hello(cx.membership));
             recipients.extend(unresponsive_members(cx));
             recipients.extend(possible_newcomers(cx));
+        } else if cx.tick < u64::from(cx.config.election_ticks) && cx.followed_leader.is_none() {
+            // Peers ignore a new boot until its `Hello`, so the first election waits for this.
+            recipients.extend(self.identity.awaiting_hello(cx.membership));
         }
 
         for member in recipients {

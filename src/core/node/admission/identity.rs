@@ -14,7 +14,7 @@ use thiserror::Error;
 
 use crate::{
     base::{
-        collections::{CollectOrdered, SmallMap},
+        collections::{CollectOrdered, SlabSet, SmallMap},
         id::{Incarnation, NodeId, StoreId},
         item::put_delimited,
         mutant::Mutant,
@@ -49,7 +49,7 @@ pub(crate) struct StoreIdentity {
     has_met_cluster: bool,
     /// Founders' stores that were replaced before the bootstrap completed. They are never accepted
     /// again, because they may have completed a bootstrap with other stores.
-    replaced_stores: BTreeSet<StoreId>,
+    replaced_stores: SlabSet<StoreId>,
     /// Founders that do not list this member as a founder.
     unlisted_by: BTreeSet<NodeId>,
     /// The time at which the store joined its cluster, in ms since the Unix epoch. 0 if the time is
@@ -112,7 +112,7 @@ enum BootstrapStage {
 #[non_exhaustive]
 pub enum LocalRecordError {
     /// The local record is corrupt, or has a version that this release does not support. Run the
-    /// release that wrote it, or [replace the member](crate::manual::problems#replacing-a-member).
+    /// release that wrote it, or [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "cannot read the member's local record (version {version}): run the release that wrote it, \
          or replace the store if it is damaged"
@@ -147,7 +147,7 @@ pub enum LocalRecordError {
         configured: u32,
     },
     /// Peers have detected that the store was rolled back to an older copy.
-    /// [Replace the member](crate::manual::problems#replacing-a-member).
+    /// [Replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "peers have detected that the store was rolled back to an older copy; the member must \
          rejoin with an empty data directory (without `Member` or `self_healing`, remove it and \
@@ -155,7 +155,7 @@ pub enum LocalRecordError {
     )]
     RolledBack,
     /// The member bootstrapped a second cluster after it had lost its disk.
-    /// [Replace the member](crate::manual::problems#replacing-a-member).
+    /// [Replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "the store belongs to a second cluster, which this member bootstrapped while its original \
          cluster still existed; rejoin the original with an empty data directory (without `Member` \
@@ -204,7 +204,7 @@ impl StoreIdentity {
             is_approved: false,
             has_met_cluster: false,
             founders,
-            replaced_stores: BTreeSet::new(),
+            replaced_stores: SlabSet::new(),
             unlisted_by: BTreeSet::new(),
             member_since_ms: None,
             pins: std::iter::once((id, own)).collect_small_map(),
@@ -799,8 +799,8 @@ fn is_newer_or_same(known: Incarnation, sender: Incarnation) -> bool {
 }
 
 /// Decodes concatenated store ids. Returns `None` if the last one is incomplete.
-fn decode_stores(bytes: &[u8]) -> Option<BTreeSet<StoreId>> {
-    let mut stores = BTreeSet::new();
+fn decode_stores(bytes: &[u8]) -> Option<SlabSet<StoreId>> {
+    let mut stores = SlabSet::new();
     for id in bytes.chunks(STORE_ID_BYTES) {
         stores.insert(StoreId::from_bytes(id.try_into().ok()?));
     }

@@ -3,6 +3,13 @@
 //!
 //! The policy in `driver::numbered` changes the membership, if `Config::heals` is set. This file
 //! supplies its facts: the id under which each server answers now, and the learners to promote.
+//!
+//! A leader probes a removed server that it still dials, and tells it of its removal only if the
+//! server has no other lineage. A sole voter of another cluster may have taken over the address,
+//! and does not probe the sender of a rejection.
+//!
+//! A server answers a frame for another of its ids with a probe. The leader believes that probe
+//! only while the old id is silent.
 
 use std::collections::BTreeSet;
 

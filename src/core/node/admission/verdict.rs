@@ -5,6 +5,10 @@
 //!
 //! This member *refuses* a frame by returning an error. It may also send a rejection
 //! (`Body::Refused`), which can make the sender stop.
+//!
+//! Shortly after its start, `quorate serve` accepts a new boot only from an id that it dials. It
+//! does not dial the ids of replaced or added servers yet, so its `Hello` to such an id would go
+//! back on a copy's own connection, and the copy would answer.
 
 use std::collections::BTreeSet;
 

@@ -173,8 +173,8 @@ impl Node {
     /// ended.
     ///
     /// The call counts as not held at once, but others get it only after this node's earlier
-    /// writes. Its last event is [`Event::Released`], or [`Event::Failed`] if an ACL denies the
-    /// deletion or the request timeout passes. The node still repeats the deletion after that.
+    /// writes. Its last event is [`Event::Released`], or [`Event::Failed`] if the cluster refuses
+    /// the deletion or the request timeout passes. The node still repeats the deletion after that.
     #[doc(alias("unlock", "resign", "revoke", "cancel"))]
     pub fn release(&mut self, call: CallId) {
         self.with_calls(|calls, node| {

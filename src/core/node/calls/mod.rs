@@ -6,6 +6,14 @@
 //!
 //! A plain `u64` is the number of a call. Positions in the call order and the ids of runners come
 //! from the same counter.
+//!
+//! A holder's deadline is a tick before the earliest expiry of its session, or a tenth of the TTL
+//! if that is less. `Node::timeout` ends at that deadline, so a loop that oversleeps by less still
+//! reports the loss in time.
+//!
+//! A node has no random source. The names of contenders and the secret of the session are digests
+//! of the store, the boot and a counter. Anyone could compute that secret, so it is of a kind with
+//! which no session can be attached.
 
 mod api;
 mod claims;

@@ -2,6 +2,9 @@
 //!
 //! Each starts after a linearizable read, because the tree of a node that has just been opened
 //! lacks its last writes. It belongs to no session, and so goes on when that is lost.
+//!
+//! These watches belong to no session, and so outlast its loss. A watch starts again if an ACL
+//! changes in its subtree, or if the node reports a hidden change.
 
 use std::mem;
 

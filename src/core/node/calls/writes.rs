@@ -65,7 +65,7 @@ impl OrderedWrite for QueuedWrite {
         !matches!(self.kind, WriteKind::Fenced { .. } | WriteKind::Revoke(_))
     }
 
-    fn advance(&mut self, result: &Result<Written, Error>) -> bool {
+    fn is_repeated(&self, result: &Result<Written, Error>) -> bool {
         // A write in flight has no timeout, so only the end of its session leaves the outcome
         // unknown. Whatever these two have created has ended with that session.
         matches!(self.kind, WriteKind::Ephemeral(..) | WriteKind::Grant(_))

@@ -11,6 +11,8 @@ use std::time::Duration;
 #[cfg(feature = "driver")]
 use bytes::Bytes;
 
+#[cfg(feature = "driver")]
+use crate::core::{node::Findings, wire::Body};
 use crate::{
     base::id::NodeId,
     core::{
@@ -21,8 +23,6 @@ use crate::{
         request::SubmitError,
     },
 };
-#[cfg(feature = "driver")]
-use crate::{core::node::Findings, core::wire::Body};
 
 /// Creates the [`Context`] of a node. Unlike a method, this leaves `admission` free to be borrowed
 /// mutably.
@@ -106,7 +106,8 @@ impl Node {
     /// request, which expires after ten minutes.
     ///
     /// Make this call once, when an operator asks for it. A program that makes it at every start
-    /// founds a [second cluster](crate::manual::split_brain) if its volumes are not mounted.
+    /// founds a [second cluster](crate::manual::operating#split-brain) if its volumes are not
+    /// mounted.
     ///
     /// Returns `false`, and has no effect, unless this is an empty founder that has met no cluster.
     #[doc(alias("init", "initialize", "bootstrap"))]

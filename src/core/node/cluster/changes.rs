@@ -1,5 +1,12 @@
 //! Membership changes, which can be requested on any member (docs/design/membership.md, "The path
 //! of a change").
+//!
+//! The requester repeats the frame of a change in case of a loss. The leader answers a duplicate
+//! with its earlier refusal, and otherwise ignores it.
+//!
+//! A request to promote a voter is always refused, but the reason matters to `add_voter`. A voter
+//! that has just lost its store still looks responsive. The leader therefore proposes an empty
+//! entry, and reports `AlreadyMember` only once that voter has acknowledged it.
 
 use std::collections::BTreeSet;
 

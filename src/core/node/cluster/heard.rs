@@ -111,6 +111,20 @@ impl Node {
         member == self.config.id || self.heard.within(member, self.clock.tick, ticks)
     }
 
+    /// Begins an election without waiting for the election timeout, once a quorum has appeared
+    /// after this member's start (docs/design/elections.md, "The start of a cluster").
+    pub(in crate::core::node) fn elect_first_leader(&mut self) {
+        if !self.consensus.is_starting() {
+            return;
+        }
+        let voters = self.membership.voters();
+        let present = Vec::from_iter(voters.iter().copied().filter(|id| self.is_responsive(*id)));
+        // A sole voter has further conditions to meet, which `elects_itself` checks.
+        if voters.len() > 1 && present.len() > voters.len() / 2 {
+            self.consensus.suspect_no_leader(present);
+        }
+    }
+
     /// Returns the unresponsive voters.
     pub(in crate::core::node) fn silent(&self, membership: &Membership) -> BTreeSet<NodeId> {
         membership.voters().into_iter().filter(|id| !self.is_responsive(*id)).collect_set()
@@ -188,8 +202,8 @@ impl Node {
         };
         let confirmed = voters.iter().filter(|&&voter| has_responded(voter)).count();
         // Of two voters, each can go on alone if the other, its partner, is lost
-        // (docs/design/tie-break.md). A promotion in the log forbids going on alone, so it is
-        // proposed only if the partner is likely to acknowledge the entry.
+        // (docs/design/anchor.md, "Tie-breaks"). A promotion in the log forbids going on alone, so
+        // it is proposed only if the partner is likely to acknowledge the entry.
         let lacks_partner = matches!(change, MembershipChange::Promote(_))
             && self.consensus.partner().is_some_and(|partner| !has_responded(partner.member));
         let has_quorum = confirmed * 2 > voters.len() && !lacks_partner;

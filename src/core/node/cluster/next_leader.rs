@@ -1,5 +1,9 @@
 //! The choice of the voter to which a leader hands over (docs/design/membership.md, "Leadership
 //! transfer").
+//!
+//! `Status::next_leader` chooses the target if nobody names one: when the leader's host is
+//! stopping, when its disk is full, and when the command line or ZooKeeper's command `reconfig` is
+//! asked to remove the leader.
 
 use std::collections::BTreeSet;
 

@@ -11,7 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 #[cfg(feature = "driver")]
-use crate::{base::mutant::Mutant, core::node::Restored, core::wire::Pin};
+use crate::{
+    base::mutant::Mutant,
+    core::{node::Restored, wire::Pin},
+};
 use crate::{
     base::{config::Config, id::NodeId},
     core::node::{Ended, Node, cluster::membership::Membership},

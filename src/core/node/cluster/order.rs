@@ -10,13 +10,13 @@
 use std::collections::BTreeMap;
 
 #[cfg(any(test, feature = "sim"))]
-use crate::{
-    base::config::Config,
-    base::invariant::{SCAN_MAX, check_total, ensure},
+use crate::base::{
+    config::Config,
+    invariant::{SCAN_MAX, check_total, ensure},
 };
 use crate::{
     base::{
-        collections::SmallMap,
+        collections::{SlabMap, SmallMap},
         id::{Incarnation, NodeId},
     },
     core::{
@@ -30,7 +30,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(in crate::core::node) struct Order {
     /// The frames by sender, position and order of arrival.
-    held: BTreeMap<(NodeId, u64, u64), Held>,
+    held: SlabMap<(NodeId, u64, u64), Held>,
     /// Invariant: the total size of `held`. Checked by `check_invariants`.
     bytes: usize,
     /// The number of frames held so far, which makes the keys of `held` unique.
@@ -241,10 +241,8 @@ const REPAIR_LINK_TICKS: u64 = 30;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        base::invariant::assert_detected,
-        core::node::tests::{Cluster, id},
-    };
+    use crate::base::invariant::assert_detected;
+    use crate::core::node::tests::{Cluster, id};
 
     #[test]
     fn broken_invariants_are_detected() {

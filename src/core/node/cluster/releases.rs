@@ -3,6 +3,15 @@
 //!
 //! A release that does not change the state machine has the rules of its predecessor, so there is
 //! nothing to activate, and it can always be rolled back.
+//!
+//! A cluster is new only if its leader has no earlier commands in its log. A state that is still
+//! the initial one does not show that, because a crash can set the commit index back.
+//! `finish_upgrade` does not settle for an older target. It asks for the rules of the release that
+//! the member which receives the call runs, and fails while any member lacks them.
+//!
+//! `SetRecovery` and `AllowShortSessions` are not proposed below the floor, because early rules
+//! ignore them. The raise waits at the gate like any command, so the leader renews the anchor's
+//! record below the floor too.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,9 @@
 //! The wait of a restored cluster for its voters (docs/design/identity.md, "Restored clusters").
+//!
+//! During the wait, members hold client commands back, and the leader ignores forwarded ones. A
+//! member uses the logged number of voters only if its configuration has none. If neither has a
+//! number, nothing is held back, and the first transaction or session begins the service. A rescued
+//! cluster is in service at once, and a cluster that is in service stays so.
 
 use crate::{
     base::mutant::Mutant,

@@ -1,4 +1,4 @@
-//! The node's part in a tie-break (docs/design/tie-break.md, "Noticing a loss").
+//! The node's part in a tie-break (docs/design/anchor.md, "Noticing a loss").
 //!
 //! The node notices that its partner is lost, and reports that *tie* in its status. The `Member`
 //! that owns the node then claims the offer, and reports a win. The rules that make this safe are

@@ -18,10 +18,8 @@ use crate::{
         namespace::{Applied, SessionState},
         node::{
             Ended, Node,
-            requests::{
-                pending::{PlainCommand, outbox::ResendTiming},
-                reads::PendingRead,
-            },
+            requests::pending::outbox::ResendTiming,
+            requests::{pending::PlainCommand, reads::PendingRead},
         },
         request::{Attachment, Detach, Output, RequestError, Unknown},
         wire::{DigestReport, LogEntry},

@@ -1,4 +1,4 @@
-//! The detection of a cluster that commits nothing although it should (docs/design/tie-break.md,
+//! The detection of a cluster that commits nothing although it should (docs/design/anchor.md,
 //! "Noticing a loss").
 //!
 //! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full

@@ -1,6 +1,10 @@
 //! The recent delays of a leader's loop (docs/design/sessions.md, "Slow loops").
 //!
 //! A *delay* is a gap of two or more ticks between two readings of the clock.
+//!
+//! The leader could take no keep-alives during a delay, and their senders may have been paused too.
+//! The time beyond one tick therefore causes no expiry until two election timeouts later. It lasts
+//! no longer, or no lease would ever expire on a loop that is always slow.
 
 use std::collections::VecDeque;
 

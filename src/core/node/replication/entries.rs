@@ -7,6 +7,11 @@
 //! After a divergence, a member's state is replaced by a copy from a peer, which can be ahead of
 //! the log. An entry that such a copy already includes is *covered*, and is not applied to the tree
 //! again.
+//!
+//! A pause affects only when a command is applied, and not its result, so members may pause at
+//! different commands. A snapshot, or a copy for a peer, waits until the entry is complete, and a
+//! drain that completes a paused entry does not begin the next one. Meanwhile, the digest is that
+//! of the previous entry, and an image applies the rest of the entry to a copy of the state.
 
 use std::{collections::VecDeque, iter, mem};
 

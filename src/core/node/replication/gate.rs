@@ -1,10 +1,14 @@
 //! The gate, which stops a leader before another cluster may replace its own
-//! (docs/design/recovery.md, "The gate").
+//! (docs/design/anchor.md, "The gate").
 //!
 //! With automatic recovery, the gate is open only while the leader has a permit, which it gets from
 //! a renewal of the record (`permits.rs`), or inherits or extends (`promises.rs`). The gate is also
 //! closed while a new cluster wait is not applied yet, while the node is suspended without a permit
 //! (`suspension.rs`), and while a rescue may be under way.
+//!
+//! A new leader that has inherited no permit needs one read and one write of the record before it
+//! serves, and requests wait meanwhile. If the gate stays closed for a second, the member reports
+//! `Waiting::Anchor` in its status and refuses remote clients, which then look for another member.
 
 use std::time::Duration;
 

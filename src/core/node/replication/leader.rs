@@ -5,13 +5,13 @@
 //! holds keep-alives back until the next *renewal*, a periodic entry with the newest keep-alive of
 //! each lease and the expiries that are due.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
     base::{
-        collections::SmallMap,
+        collections::{SlabMap, SmallMap},
         config::Config,
         id::{LeaseId, NodeId, SessionId, StoreId},
         mutant::Mutant,
@@ -60,7 +60,7 @@ pub(crate) struct Leadership {
     /// The number of ticks at which commands have waited for a slow member.
     paced_ticks: u64,
     /// The newest keep-alive of each session and lease since the last renewal.
-    held_keep_alives: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
+    held_keep_alives: SlabMap<(SessionId, Option<LeaseId>), KeepAlive>,
     /// The time since the last renewal.
     pub(in crate::core::node) since_renewal_us: u64,
     /// Whether keep-alives may arrive that have already waited for the previous leader, or for a

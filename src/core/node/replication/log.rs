@@ -1,5 +1,8 @@
 //! The applied log, and the part of it that stays in memory (docs/design/snapshots.md, "The log in
 //! memory").
+//!
+//! A member whose next entry is already gone needs a snapshot anyway, so it does not count as the
+//! slowest member.
 
 use std::collections::VecDeque;
 

@@ -2,6 +2,19 @@
 //! slowest member").
 //!
 //! Positions in bytes count from the beginning of the leader's term.
+//!
+//! A follower that has used up its time for holding up a backlog gets it again once it has been
+//! close, and has held up no backlog, for 5 s. Followers that hold up the same backlog share that
+//! time, or their waits would add up until a write timed out. A tick does not count towards that
+//! time unless the windows of a quorum have room. The writes would otherwise wait even without the
+//! slow follower, and proposing them would only move them from the leader's buffer, where renewals
+//! pass them, into the log, where renewals cannot.
+//!
+//! With or without a backlog, the leader proposes waiting commands at a rate of at least 5 Mbit/s,
+//! half the slowest speed for which the guarantees hold. It pauses between two entries for at most
+//! a tenth of the request timeout. It does not wait at all for a follower that seems to have
+//! stopped, that is catching up and is not close yet, or that has forwarded nothing for 30 s
+//! (`CLIENTS_TIMEOUT`), and so has no sessions to lose.
 
 use std::{
     collections::{BTreeSet, VecDeque},

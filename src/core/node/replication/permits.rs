@@ -1,5 +1,5 @@
 //! The exchange in which a `Member` renews the anchor's record for its leading node
-//! (docs/design/recovery.md, "The rules"; docs/design/outage.md, "The rules").
+//! (docs/design/anchor.md, "Rules of a recovery" and "Rules for outages").
 //!
 //! The `Member` takes a [`PermitRequest`] from the node, writes the record, and then returns the
 //! request as granted. A node that hangs or waits for its disk issues no request, so its cluster
@@ -7,12 +7,21 @@
 //!
 //! A cluster wait includes the zxid at which it was set, so that an old permit does not become
 //! valid again if the wait is changed back. The wait in the record is at least the cluster wait.
+//!
+//! The record lists no voters if the permit lasts until the longer wait without any extension, or
+//! if the leader's process has just restarted, and so may be in a crash loop. The longer wait need
+//! not be replicated: a leader extends only a permit from a renewal of its own, and the other
+//! instances read that wait from the record.
+//!
+//! A listed voter that has been demoted since the renewal must still promise, because the record
+//! still gives it the shorter wait.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::{gate::Permit, promises::Extension};
 use crate::{
     base::{
+        collections::SlabMap,
         config::{ClusterWait, RecoveryWait, recovery::round_up_to_seconds},
         id::{Lineage, NodeId, Zxid},
         mutant::Mutant,
@@ -272,7 +281,7 @@ impl Node {
 fn extension_after(request: &PermitRequest, previous: Option<Extension>) -> Option<Extension> {
     let listed = request.listed.as_ref()?;
     let promised = previous.map(|extension| extension.voters).unwrap_or_default();
-    let mut voters = BTreeMap::new();
+    let mut voters = SlabMap::new();
     for id in &listed.ids {
         voters.insert(*id, promised.get(id).copied().unwrap_or_default());
     }

@@ -1,16 +1,21 @@
-//! The inheritance and the extension of a leader's permit (docs/design/outage.md, "The rules").
+//! The inheritance and the extension of a leader's permit (docs/design/anchor.md, "Rules for
+//! outages").
 //!
 //! The leader asks for promises, and tells how long its permit lasts, in its responses to read
 //! rounds. Each promise travels with the voter's next round.
 //!
 //! The leader's present time is `clock.counted_until`, which a host keeps within one tick of the
 //! arrival of any input. `latest_input_time` adds that tick, and so is never too early.
+//!
+//! A promise that follows a mark has no effect, because a permit that has ended is never extended.
+//! A voter that restarts therefore need not remember whether it has sent a mark.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::gate::Permit;
 use crate::{
     base::{
+        collections::SlabMap,
         id::{NodeId, Zxid},
         mutant::Mutant,
     },
@@ -26,7 +31,7 @@ use crate::{
 pub(super) struct Extension {
     /// The voters that any of these renewals lists, each with the time of the latest request for a
     /// promise that it has answered, or zero.
-    pub(super) voters: BTreeMap<NodeId, Duration>,
+    pub(super) voters: SlabMap<NodeId, Duration>,
     /// The time beyond which no promise extends the permit, because an instance that is not listed
     /// may then begin a recovery.
     pub(super) end: Duration,

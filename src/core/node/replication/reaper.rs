@@ -2,6 +2,13 @@
 //! "Reaping").
 //!
 //! The pace and the choice of znodes are local to the leader. Applying a removal checks it again.
+//!
+//! The leader searches for due znodes once per renewal interval. If it finds any, it searches again
+//! on every tick until none is left. A batch waits for a tick and until the previous batch is
+//! applied, so that it adds no further load to a slow disk or network.
+//!
+//! A container's grace period starts when its last child is removed, so nested containers take one
+//! grace period per level.
 
 use bytes::Bytes;
 

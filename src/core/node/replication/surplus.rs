@@ -4,6 +4,15 @@
 //! A flood of new names consists of containers that were used briefly, alike, and below one path.
 //! The room is therefore shared fairly among the groups of each [`Division`] in turn, so that the
 //! flood displaces only itself.
+//!
+//! All very small groups of a division count as one. Otherwise each name of a nested flood, such as
+//! `/orders/17/payment`, would have a share of its own, and recent names would go as soon as old
+//! ones.
+//!
+//! The choice reads every unused container. The leader makes it only when they exceed the bound by
+//! a quarter, so it reads at most five for each removal, and none at rest. It makes the next choice
+//! as soon as the removals are applied. Beyond that quarter, their number thus depends only on the
+//! writes in flight and on the depth of the paths, and not on the rate.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

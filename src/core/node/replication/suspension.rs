@@ -1,5 +1,5 @@
 //! The only voter of a cluster with an anchor limits its leases while it waits for a successor
-//! (docs/design/stopping.md, "Idling").
+//! (docs/design/anchor.md, "Idling").
 //!
 //! A suspended node opens its gate (`gate.rs`) only for the time that its owner names, with or
 //! without automatic recovery. It also keeps every other member from leading, because another

@@ -5,6 +5,9 @@
 //! event that could end a leadership, such as a closed connection, and the latest delay of its own.
 //! If the leader is lost soon afterwards, these give the cause. This affects only the status, the
 //! log and the metrics.
+//!
+//! Without a recent event that explains the loss, the member infers the cause from the membership,
+//! its own role, and the time of the Raft leader's last frame.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -277,5 +280,5 @@ pub(crate) const ELECTION_TAG: &str = "election";
 /// The number of losses that are kept for the status.
 const RECENT_MAX: usize = 8;
 /// The election timeouts for which an event can explain a loss. This covers the longest transfer,
-/// which takes one timeout and up to four more for a target that lags.
-const RECENT_ELECTIONS: u64 = 5;
+/// which takes up to five for a target that lags, and one and a half for its campaign.
+const RECENT_ELECTIONS: u64 = 7;

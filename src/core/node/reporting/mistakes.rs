@@ -1,6 +1,11 @@
 //! Detection of mistakes in an application's own loop around a node or a host.
 //!
 //! A host ticks its node and returns credit by itself, so most checks apply only to a bare node.
+//!
+//! Under a host, a transport never sees the error with which the node rejects a message, so the
+//! node reports a faulty transport itself. It does so only after a series of rejections without a
+//! valid message from that sender, so a few late or damaged messages cause no report, however slow
+//! the network is.
 
 use std::fmt;
 
@@ -13,6 +18,8 @@ use crate::{
 /// [`Status::mistakes`](crate::status::Status::mistakes) and in the log.
 ///
 /// The `Display` output includes the remedy. A host also lists it in `Health::warnings`.
+///
+#[doc = include_str!("mistakes.md")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Mistake {

@@ -2,6 +2,16 @@
 //!
 //! A member's own commit index says nothing about how much it has missed, so the evidence comes
 //! from read rounds. The tree is *current* if that evidence is recent enough for readiness.
+//!
+//! Entries are *stuck* if they wait and none commits for the time that bounds readiness, so a long
+//! queue of writes does not make a member unready. The leader reports its stuck entries, because
+//! they may never reach another member's log. On the leader, a commit takes the place of the round,
+//! which could be late during a burst of writes because its heartbeats wait behind the entries.
+//!
+//! A learner that only an operator can promote is ready, with a warning. A self-healing host, which
+//! rejoins as a learner after it has lost its store, cannot tell by itself which kind of learner it
+//! is. The leader's configuration decides that, and may differ from the host's, so the host asks
+//! the leader.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -412,10 +422,8 @@ const FRESHNESS_ELECTIONS: u32 = 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        base::invariant::assert_detected,
-        core::node::tests::{Cluster, id},
-    };
+    use crate::base::invariant::assert_detected;
+    use crate::core::node::tests::{Cluster, id};
 
     #[test]
     fn broken_invariants_are_detected() {

@@ -386,7 +386,7 @@ impl<T: Into<String>> From<T> for DiskError {
 pub enum Ended {
     /// A write or fsync failed, or previously durable data was lost. Check the disk and restart the
     /// member. If its data is damaged,
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error("{}: {why}; {}", fault.summary(), fault.remedy())]
     DiskFailed {
         /// The kind of the first error.
@@ -403,7 +403,7 @@ pub enum Ended {
     /// Peers have recorded a different store for this member: its data was lost or swapped. Two
     /// processes with the same id have this effect too. Put the original directory back, give the
     /// second process its own id, or
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "member {id} has store {own}, but its peers expect store {known}. If another process also \
          runs as member {id}, give this one its own id. Otherwise the data directory was wiped or \
@@ -420,7 +420,7 @@ pub enum Ended {
     },
     /// Peers have seen a boot of this store that the store has no record of: it was rolled back to
     /// an older copy. A `Member` repairs itself; otherwise
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "peers have seen store {store} at boot {}, which is not a predecessor of the current boot \
          {}. If another process runs as member {id} on a copy of this data directory, give this \
@@ -441,7 +441,7 @@ pub enum Ended {
     },
     /// The store lacks a term, vote or entry that it has confirmed to a peer: it was rolled back to
     /// a copy taken after its previous boot. A `Member` repairs itself; otherwise
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "store {store} was rolled back to an older copy: it lacks a vote or log entry that it had \
          confirmed (term {term}, index {index}); a `Member` repairs itself. Otherwise rejoin with \
@@ -489,7 +489,7 @@ pub enum Ended {
     },
     /// The log or a message from the leader contradicts the committed state of this member, or an
     /// internal invariant is violated. Keep a copy of the directory, report a bug, and
-    /// [replace the member](crate::manual::problems#replacing-a-member).
+    /// [replace the member](crate::manual::operating#replacing-a-member).
     #[error("{why}")]
     Consensus {
         /// A description of the error and its remedy.

@@ -89,7 +89,7 @@ pub enum Waiting {
     Anchor,
     /// The cluster still has the rules of this release, which precedes 0.9, and this member does
     /// not serve under them. A leader of 0.10 or later raises them at once. Under a leader of 0.9,
-    /// [finish the upgrade](crate::manual::upgrading#finishing-an-upgrade) to 0.9. If a member that
+    /// [finish the upgrade](crate::manual::operating#finishing-an-upgrade) to 0.9. If a member that
     /// is down holds that back, transfer the leadership to this member.
     Rules(Release),
 }

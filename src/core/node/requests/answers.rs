@@ -3,6 +3,10 @@
 //! `Reads` decides when a read is ready. Pages are charged to the budget of the turn, and the page
 //! of a scan can pause and continue in a later turn (docs/design/flow-control.md, "The budget of a
 //! turn").
+//!
+//! A write needs several turns from its submission to its response, and would be slow if each of
+//! those turns read a whole page of a concurrent scan. A drain therefore examines only a part of a
+//! scan's page (`SCAN_PART_ZNODES`), and leaves the rest to the next drain.
 
 use std::time::Duration;
 

@@ -4,15 +4,24 @@
 //! Invariant: the znode of each tracked claim is in the tree, and its session is attached here. A
 //! claim leaves the table, with an update for its holder, in the step that breaks either condition.
 //! Checked by `check_claims`.
+//!
+//! Applying a write costs one lookup in the table for each deleted znode. A renewal costs nothing,
+//! because it does not visit the claims.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use foldhash::fast::FixedState;
 
 #[cfg(any(test, feature = "sim"))]
 use crate::base::invariant::{SCAN_MAX, ensure};
 use crate::{
-    base::{id::SessionId, mutant::Mutant, op::EventKind, path::Path},
+    base::{
+        collections::{SlabMap, SlabSet},
+        id::SessionId,
+        mutant::Mutant,
+        op::EventKind,
+        path::Path,
+    },
     core::{
         namespace::{Change, Namespace},
         node::Node,
@@ -25,10 +34,10 @@ use crate::{
 pub(crate) struct Claims {
     /// The claims, by an id from the same counter as those of watches, so that `unwatch` can end
     /// either.
-    by_id: BTreeMap<WatchId, Claim>,
+    by_id: SlabMap<WatchId, Claim>,
     /// This map is never iterated, so its order cannot affect a run.
     by_path: HashMap<Path, WatchId, FixedState>,
-    by_session: BTreeSet<(SessionId, WatchId)>,
+    by_session: SlabSet<(SessionId, WatchId)>,
     /// The claims that have left the table, until the host takes them.
     updates: VecDeque<(WatchId, ClaimStatus)>,
 }

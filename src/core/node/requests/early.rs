@@ -3,6 +3,17 @@
 //!
 //! A member has *caught up* once it has applied all entries that a leader had committed at a recent
 //! time.
+//!
+//! Transactions, the opening and attaching of sessions, `SetLimits` and demotions wait until the
+//! rules have reached the floor. If the request timeout passes first, they fail with `NoLeader`,
+//! which says that a request has had no effect. A session's writes never wait, because the member
+//! has reached the floor in order to attach the session.
+//!
+//! Two more kinds of request wait in the same way, until the member has caught up for the first
+//! time since its start. One is a transaction that exceeds the limits that the member has applied,
+//! which may be outdated. The other is a call of `finish_upgrade` while some member is not yet
+//! known to support the new rules. These two wait only under a `Host`; a bare `Node` refuses them
+//! at once, because it can return a `SubmitError` only from the submission itself.
 
 use std::{collections::VecDeque, mem};
 

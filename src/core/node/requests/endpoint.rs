@@ -8,11 +8,15 @@ use std::time::Duration;
 
 #[cfg(feature = "driver")]
 use crate::{
-    base::flow::Source,
-    base::id::{Secret, Zxid},
-    base::op::EventList,
-    core::namespace::View,
-    core::request::{Access, Attachment, Endpoint, Load, OpenerKind},
+    base::{
+        flow::Source,
+        id::{Secret, Zxid},
+        op::EventList,
+    },
+    core::{
+        namespace::View,
+        request::{Access, Attachment, Endpoint, Load, OpenerKind},
+    },
 };
 use crate::{
     base::{id::SessionId, time::as_micros},

@@ -1,17 +1,13 @@
 //! Numbering and timing of the keep-alives that clients submit to this member
 //! (docs/design/sessions.md, "Keep-alives").
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    mem,
-    num::NonZeroU64,
-    time::Duration,
-};
+use std::{collections::VecDeque, mem, num::NonZeroU64, time::Duration};
 
 #[cfg(any(test, feature = "sim"))]
 use crate::base::invariant::{SCAN_MAX, ensure};
 use crate::{
     base::{
+        collections::{SlabMap, SlabSet},
         id::{LeaseId, SessionId},
         mutant::Mutant,
     },
@@ -22,12 +18,12 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct KeepAlives {
     /// The state of each session, under `None`, and of each of its additional leases.
-    renewals: BTreeMap<(SessionId, Option<LeaseId>), Renewals>,
+    renewals: SlabMap<(SessionId, Option<LeaseId>), Renewals>,
     /// The keep-alives to send to the leader.
-    pub(in crate::core::node) outbox: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
+    pub(in crate::core::node) outbox: SlabMap<(SessionId, Option<LeaseId>), KeepAlive>,
     /// The scheduled resends, earliest first. Invariant: exactly the `resend_at` of each entry of
     /// `renewals` that has one. Checked by `check_invariants`.
-    resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
+    resends: SlabSet<(Duration, SessionId, Option<LeaseId>)>,
     /// The time within which a keep-alive commits, unless it is lost: one renewal interval, for
     /// which the leader may hold it, plus an election timeout for the commit. The renewal interval
     /// is the time between the leader's entries with keep-alives.

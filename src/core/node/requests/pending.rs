@@ -27,6 +27,7 @@ use self::{
 use crate::base::invariant::{SCAN_MAX, ensure};
 use crate::{
     base::{
+        collections::SlabMap,
         config::{Config, Limits},
         flow::{FairQueue, Flow, QueueTime},
         id::{LeaseId, SessionId, Zxid},
@@ -51,13 +52,13 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommands {
     /// The queues of the sessions attached to this member.
-    sessions: BTreeMap<SessionId, SessionQueue>,
+    sessions: SlabMap<SessionId, SessionQueue>,
     /// Invariant: exactly the sessions that have pending commands. Checked by `check_invariants`.
     with_commands: BTreeSet<SessionId>,
     /// Sessionless commands, by ticket.
     plain: BTreeMap<u64, PlainCommand>,
     /// The part of `plain` that each flow holds.
-    plain_usage: BTreeMap<Flow, FlowUsage>,
+    plain_usage: SlabMap<Flow, FlowUsage>,
     /// The pending membership change.
     pub(in crate::core::node) change: Option<PendingChange>,
     /// Invariant: the number and total size of the commands in `sessions` and `plain`. Checked by

@@ -13,14 +13,11 @@
 //! A `Member` can replace its node while its handles live on. The *read floor* is then the newest
 //! state that they have seen, below which the new node answers no local read.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    time::Duration,
-};
+use std::{collections::VecDeque, mem, time::Duration};
 
 use crate::{
     base::{
+        collections::SlabMap,
         config::Limits,
         flow::{FairQueue, Flow, FlowAdmission},
         id::{Lineage, SessionId, Zxid},
@@ -110,21 +107,21 @@ struct Running {
 #[derive(Debug)]
 pub(crate) struct Reads {
     /// Per session, the reads that are waiting for its earlier writes or reads.
-    blocked: BTreeMap<SessionId, VecDeque<PendingRead>>,
-    running: BTreeMap<SessionId, Running>,
+    blocked: SlabMap<SessionId, VecDeque<PendingRead>>,
+    running: SlabMap<SessionId, Running>,
     pub(in crate::core::node) rounds: ReadRounds,
     /// The linearizable reads whose round is confirmed, by the log index that must be applied
     /// first.
-    at_index: BTreeMap<u64, Vec<PendingRead>>,
+    at_index: SlabMap<u64, Vec<PendingRead>>,
     /// The reads that wait for a zxid to be applied. The key is a `u64` so that this map shares its
     /// compiled code with `at_index`.
-    at_zxid: BTreeMap<u64, Vec<PendingRead>>,
+    at_zxid: SlabMap<u64, Vec<PendingRead>>,
     ready: VecDeque<PendingRead>,
     /// Pages that are ready but exceeded a drain's budget, and the later reads of their sessions.
     deferred: FairQueue<PendingRead>,
     /// The number of pages that must be read before a session's next write, by the session and the
     /// write that they follow.
-    pages: BTreeMap<(SessionId, u64), usize>,
+    pages: SlabMap<(SessionId, u64), usize>,
     /// Whether a read of a session has ended since the last call of `take_has_fewer_reads`.
     has_fewer_reads: bool,
     /// The number of pending reads in all stages.
@@ -185,7 +182,7 @@ impl Node {
     pub(in crate::core::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         // Even without reads, a member needs rounds to show that its tree is recent, and to carry
         // its promises to the leader, so that the leader's permit to serve can be extended
-        // (docs/design/outage.md).
+        // (docs/design/anchor.md, "Outages of the anchor").
         let needs_confirmation =
             self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)
@@ -224,14 +221,14 @@ impl Node {
 impl Reads {
     pub(in crate::core::node) fn new(rounds: ReadRounds) -> Self {
         Self {
-            blocked: BTreeMap::new(),
-            running: BTreeMap::new(),
+            blocked: SlabMap::new(),
+            running: SlabMap::new(),
             rounds,
-            at_index: BTreeMap::new(),
-            at_zxid: BTreeMap::new(),
+            at_index: SlabMap::new(),
+            at_zxid: SlabMap::new(),
             ready: VecDeque::new(),
             deferred: FairQueue::default(),
-            pages: BTreeMap::new(),
+            pages: SlabMap::new(),
             has_fewer_reads: false,
             count: 0,
             floor: None,

@@ -1,5 +1,11 @@
 //! The refusal of writes that a cluster with an anchor could lose (docs/design/anchor.md, "What may
 //! be stored").
+//!
+//! Whether a set stores anything depends on the znode that it finds, which the submitting member
+//! may not have applied yet. Unless the member knows that the znode is persistent, it therefore
+//! accepts the set, and lists it in the entry's `ephemeral_steps`. The state machine then fails a
+//! set of any other znode with `OpError::NotRebuildable`. A member of 0.9 would ignore that list,
+//! and diverge, so under its rules the set is not checked again.
 
 use crate::{
     base::{

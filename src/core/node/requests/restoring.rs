@@ -1,12 +1,20 @@
 //! The watches "from now on" of a member that has yet to regain its state (docs/design/watches.md,
 //! "After a restart").
+//!
+//! The wait ends when the member has applied its whole stored log, or meets an entry of a later
+//! term, which has replaced the rest. The watch starts at exactly that point, so it does not miss a
+//! write that the application has submitted after it. The wait also ends when the member has run
+//! for the time that bounds readiness, because the application may need the watch to reach a
+//! quorum. The watch is then *provisional*: if one of the remaining old entries has an event for
+//! it, it ends with `Compacted` instead. Views and local reads never wait for a leader, for the
+//! same reason.
 
-use crate::core::{node::Node, wire::LogEntry};
 #[cfg(feature = "driver")]
-use crate::{
-    core::namespace::View,
-    core::request::{SubmitError, Watch, WatchId},
+use crate::core::{
+    namespace::View,
+    request::{SubmitError, Watch, WatchId},
 };
+use crate::core::{node::Node, wire::LogEntry};
 
 /// The end of the log entries that this member may have applied before it was opened.
 #[derive(Clone, Copy, Debug)]

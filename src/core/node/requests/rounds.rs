@@ -1,5 +1,9 @@
 //! Read rounds: batches of linearizable reads that share one read index request
 //! (docs/design/requests.md, "Linearizable reads").
+//!
+//! A round is never resent. After half an election timeout without a response, or after a change of
+//! leader, the member begins another round. The earlier rounds stay in flight, so their reads are
+//! served by their own late response or by that of the new round.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -281,10 +285,9 @@ const KEPT_ELECTIONS: u64 = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        base::{id::ClusterId, invariant::assert_detected, time::Now},
-        core::node::tests::{Cluster, id},
-    };
+    use crate::base::invariant::assert_detected;
+    use crate::base::{id::ClusterId, time::Now};
+    use crate::core::node::tests::{Cluster, id};
 
     #[test]
     fn broken_invariants_are_detected() {

@@ -11,7 +11,7 @@ mod runnable;
 mod sharing;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     iter, mem,
     time::Duration,
 };
@@ -27,6 +27,7 @@ use self::{
 };
 use crate::{
     base::{
+        collections::{SlabMap, SlabSet},
         cost::{self, Spent, Unit},
         flow::{Budget, Flow, Stage},
         id::{SessionId, Zxid},
@@ -43,20 +44,20 @@ use crate::{
 /// The watches that are registered on this member.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
-    cursors: BTreeMap<WatchId, Cursor>,
+    cursors: SlabMap<WatchId, Cursor>,
     /// The watches that wait for the member to regain its state.
     deferred: Deferred,
     /// The indexes by watched path, one for each kind of filter. They have all watches that are up
     /// to date, and some that lag. Their order never affects a run.
-    by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
-    by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
-    by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
+    by_node: HashMap<Path, SlabSet<WatchId>, FixedState>,
+    by_parent: HashMap<Path, SlabSet<WatchId>, FixedState>,
+    by_subtree: HashMap<Path, SlabSet<WatchId>, FixedState>,
     subtree_roots: SubtreeRoots,
     runnable: Runnable,
     /// The watches that were up to date when the state was replaced, and have not caught up yet.
-    resuming: BTreeSet<WatchId>,
+    resuming: SlabSet<WatchId>,
     /// Watches that end when their session is detached.
-    by_session: BTreeSet<(SessionId, WatchId)>,
+    by_session: SlabSet<(SessionId, WatchId)>,
     by_progress: ProgressSchedule,
     /// The reports for followers, until the host takes them.
     access_reports: VecDeque<(WatchId, Access)>,
@@ -469,7 +470,7 @@ impl Watches {
         out.push(Output::WatchEnded { watch: id, cause });
     }
 
-    fn index(&mut self, filter: &Filter) -> &mut HashMap<Path, BTreeSet<WatchId>, FixedState> {
+    fn index(&mut self, filter: &Filter) -> &mut HashMap<Path, SlabSet<WatchId>, FixedState> {
         match filter {
             Filter::Node(_) => &mut self.by_node,
             Filter::Children(_) => &mut self.by_parent,
@@ -495,7 +496,7 @@ impl Watches {
     }
 
     /// Calls `visit` with the watches of each filter that matches a change.
-    fn each_match(&self, kind: EventKind, path: &Path, mut visit: impl FnMut(&BTreeSet<WatchId>)) {
+    fn each_match(&self, kind: EventKind, path: &Path, mut visit: impl FnMut(&SlabSet<WatchId>)) {
         if let Some(ids) = self.by_node.get(path) {
             visit(ids);
         }

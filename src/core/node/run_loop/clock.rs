@@ -3,6 +3,13 @@
 //!
 //! The loop of a bare node may call `tick` too often or with a wrong time. A `Host` schedules the
 //! ticks itself, and also reports when its input has arrived.
+//!
+//! Until the time has changed once, every call of `tick` counts, because the tests of applications
+//! may pass a constant time. A time that stands still causes only a warning, because a busy loop on
+//! a coarse clock also passes the same time repeatedly.
+//!
+//! A tick may be early by one interval, so that a timer with jitter loses none. The node is still
+//! never more than one tick ahead of an exact timer.
 
 use std::time::Duration;
 

@@ -22,23 +22,25 @@ use crate::{
     core::{
         consensus::{Consensus, Options, RestoredLog},
         namespace::{Decoder, Namespace, RestoreKind, Scans},
+        node::replication::entries::Unapplied,
         node::{
             Node,
             admission::{Admission, LocalRecordError, StoreIdentity},
+            cluster::fragments::Fragments,
+            cluster::numbered::Addressing,
+            cluster::order::Order,
             cluster::{
-                fragments::Fragments, full_disks::FullDisks, heard::PeerActivity,
-                membership::Membership, numbered::Addressing, order::Order, owner::OwnerInput,
-                releases::Releases, ties::Ties,
+                full_disks::FullDisks, heard::PeerActivity, membership::Membership,
+                owner::OwnerInput, releases::Releases, ties::Ties,
             },
             invariants::LogEnd,
-            replication::{
-                commit_progress::CommitProgress, entries::Unapplied, log::AppliedLog,
-                promises::Promises,
-            },
-            reporting::{mistakes::Mistakes, readiness::Freshness},
+            replication::{commit_progress::CommitProgress, log::AppliedLog, promises::Promises},
+            reporting::mistakes::Mistakes,
+            reporting::readiness::Freshness,
+            requests::rounds::ReadRounds,
             requests::{
                 claims::Claims, early::EarlyRequests, following::Following,
-                pending::PendingCommands, reads::Reads, rounds::ReadRounds, watches::Watches,
+                pending::PendingCommands, reads::Reads, watches::Watches,
             },
             run_loop::{
                 clock::{NodeClock, TickSchedule},
@@ -46,10 +48,8 @@ use crate::{
                 drain::Drain,
                 ready::{Restored, RestoredSnapshot, SnapshotWrite, Write},
             },
-            snapshot::{
-                schedule::SnapshotSchedule,
-                transfer::{Local, SnapshotId, SnapshotSource, Transfers, decode},
-            },
+            snapshot::schedule::SnapshotSchedule,
+            snapshot::transfer::{Local, SnapshotId, SnapshotSource, Transfers, decode},
             verification::{
                 digests::{Digests, EntryDigest},
                 integrity::Integrity,
@@ -67,7 +67,7 @@ pub enum OpenError {
     #[error(transparent)]
     Local(#[from] LocalRecordError),
     /// The snapshot cannot be decoded.
-    /// [Replace the member](crate::manual::problems#replacing-a-member).
+    /// [Replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "snapshot {index} cannot be used: {why}; if the data directory cannot be repaired, the \
          member must rejoin with an empty one (without `Member` or `self_healing`, remove it and \
@@ -86,7 +86,7 @@ pub enum OpenError {
         why: String,
     },
     /// The log contains entries or votes, but its base snapshot is missing. Put the missing files
-    /// back, or [replace the member](crate::manual::problems#replacing-a-member).
+    /// back, or [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
         "the log has entries or votes but no snapshot; restore the missing files, or rejoin with \
          an empty data directory (without `Member` or `self_healing`, remove this member and add a \
@@ -109,7 +109,7 @@ pub enum OpenError {
     #[error(transparent)]
     OtherParameters(crate::base::config::OtherParameters),
     /// The recovered log is inconsistent.
-    /// [Replace the member](crate::manual::problems#replacing-a-member).
+    /// [Replace the member](crate::manual::operating#replacing-a-member).
     #[error("the log cannot be used: {why}; the member must rejoin with an empty store")]
     Log {
         /// A description of the problem.

@@ -1,4 +1,10 @@
 //! The sender's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
+//!
+//! The receiver needs the entries after the snapshot next, so the sender retains them. It gives the
+//! transfer up as failed if those entries exceed twice `Limits::log_tail_bytes_max`, or if no new
+//! chunk is pulled for `Limits::transfer_ticks_max` ticks. If it then offers a newer snapshot, the
+//! receiver drops an incomplete transfer from that sender at once. A member that has already
+//! applied the offered index answers `SnapshotStaged` without pulling anything.
 
 use std::collections::VecDeque;
 
@@ -244,10 +250,8 @@ const SKIPPED_CHUNKS_MAX: usize = 256;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        base::invariant::assert_detected,
-        core::node::tests::{Cluster, id},
-    };
+    use crate::base::invariant::assert_detected;
+    use crate::core::node::tests::{Cluster, id};
 
     #[test]
     fn broken_invariants_are_detected() {

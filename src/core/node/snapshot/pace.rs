@@ -2,6 +2,11 @@
 //!
 //! The node has no clock that is finer than a tick. To spread the chunks of a tick over that tick,
 //! it measures the time by counting its writes.
+//!
+//! The member normally writes a fixed number of chunks per tick. It writes faster under heavy load,
+//! because the frozen state keeps the old value of each changed znode in memory until the snapshot
+//! is finished. It also writes faster shortly after a start, or a member that restarts frequently
+//! would never finish a snapshot.
 
 /// The schedule of a snapshot's chunks. Each tick *releases* some chunks, and the node's writes to
 /// its disk *take* them. `writes` is always the number of writes that the node has issued so far.

@@ -1,6 +1,14 @@
 //! The rule for starting a local snapshot (docs/design/snapshots.md, "Schedule").
 //!
 //! A *round* has one time slot for each voter.
+//!
+//! The growth on disk includes headers and padding, so many small entries lead to a snapshot even
+//! if they have little data. That bounds the number of records if the log is in the application's
+//! key-value `Store`. It also compacts the log of an idle cluster, whose entries have no commands
+//! and only advance the replicated clock.
+//!
+//! A member does not wait for its slot if the log reaches its limit, if a snapshot is already due
+//! when the member starts, or if a snapshot would free space on a nearly full disk.
 
 use crate::{
     base::{config::Config, time::as_micros},

@@ -209,6 +209,8 @@ fn pins_of_removed_members_are_dropped() {
         // A greeting lists its sender's pins. `false` means that it asks for no reply.
         assert_eq!(cluster.nodes[&member].admission.greeting(false).pins.len(), 3);
         cluster.restart(member);
+        // Its tickets start anew, and must not match the responses to the changes above.
+        cluster.outputs.insert(member, Vec::new());
         cluster.run(3);
     }
     cluster.elect();

@@ -80,7 +80,8 @@ use super::{
 use crate::{
     ClusterId, Config, Now,
     base::{
-        config::{Limits, OtherParameters},
+        config::Limits,
+        config::OtherParameters,
         id::{Boot, NodeId, Origin as OriginId, Secret, SessionId, StoreId},
         op::{CreateMode, List, Op, Outcome, Txn},
         release::Release,

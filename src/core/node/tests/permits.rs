@@ -1,5 +1,5 @@
-//! Tests of long, inherited and extended permits (docs/design/outage.md, "The rules"). The test
-//! plays the `Member` and its anchor.
+//! Tests of long, inherited and extended permits (docs/design/anchor.md, "Rules for outages"). The
+//! test plays the `Member` and its anchor.
 //!
 //! The *setting* is the option `recover_after`, here at its minimum of 20 s. It limits TTLs to half
 //! of that, and a lease from the end of a permit must expire within the wait. So every wait is 10 s
@@ -325,6 +325,12 @@ fn a_leader_that_is_elected_again_keeps_its_permit() {
     cluster.kill(id(2));
     run(&mut cluster, seconds(2));
     assert_eq!(cluster.leader(), None);
+    // The restarted member would campaign first.
+    const PRE_VOTE_REQUEST: u32 = 17;
+    cluster.lose = Box::new(|frame| {
+        frame.from == id(2)
+            && matches!(&frame.body, Body::Raft(message) if message.kind == PRE_VOTE_REQUEST)
+    });
     cluster.start(id(2));
     assert_eq!(cluster.elect(), id(1));
     let status = cluster.node(id(1)).status();

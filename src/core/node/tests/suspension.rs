@@ -1,4 +1,4 @@
-//! Tests of the only voter while its anchor's record says that it is idle (docs/design/stopping.md,
+//! Tests of the only voter while its anchor's record says that it is idle (docs/design/anchor.md,
 //! "Idling"). The test plays the `Member`.
 
 use super::*;

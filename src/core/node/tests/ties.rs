@@ -1,5 +1,5 @@
-//! Tests of the node's part in a tie-break (docs/design/tie-break.md). The test plays the `Member`
-//! and its anchor.
+//! Tests of the node's part in a tie-break (docs/design/anchor.md, "Tie-breaks"). The test plays
+//! the `Member` and its anchor.
 //!
 //! `OfferId::MAX` stands for any other offer than the confirmed one.
 

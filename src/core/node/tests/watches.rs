@@ -3,8 +3,8 @@
 //! Zxids count the transactions of each test from 1. The number passed to `subtree` is the credit.
 
 use super::*;
+use crate::base::flow::Source;
 use crate::base::{
-    flow::Source,
     id::Zxid,
     op::{Detail, Event, EventKind, Filter},
 };

@@ -5,6 +5,10 @@
 //! index alone therefore identifies a comparison, whichever leader requested it. The marks of
 //! single transactions (see `namespace::digest`) only serve to find the first bad one after a
 //! mismatch.
+//!
+//! The voters of a comparison are those of the membership at the command's entry, so all members
+//! count the same ones. A report may be lost, so a member without a result requests the missing
+//! reports a few times.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

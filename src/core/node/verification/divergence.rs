@@ -1,4 +1,13 @@
 //! Detection and replacement of a diverged state (docs/design/divergence.md, "Quarantine").
+//!
+//! A quarantined member first looks for the transaction after which its state began to differ. The
+//! result only helps the operator to find the cause. The repair does not depend on it.
+//!
+//! The fetched state may be ahead of the entries that the member has applied, whose commands it
+//! then skips. The membership is not replaced with the state, so the member still applies the
+//! membership changes and the pins in those entries. The note of the quarantine in the local record
+//! is cleared only when a snapshot of the new state is durable, so a member that restarts before
+//! then is quarantined again.
 
 use std::{collections::BTreeSet, mem};
 

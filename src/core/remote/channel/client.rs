@@ -314,7 +314,8 @@ const FRAME_BYTES: usize = 16 << 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{base::invariant::assert_detected, core::remote::LinkOptions};
+    use crate::base::invariant::assert_detected;
+    use crate::core::remote::LinkOptions;
 
     const MEMBER: NodeId = NodeId::new(1).expect("not 0");
     const MILLISECOND: Duration = Duration::from_millis(1);

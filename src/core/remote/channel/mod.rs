@@ -8,6 +8,10 @@
 //! limit. At most [`WINDOW_SEGMENTS`] segments and one incomplete frame are buffered in each
 //! direction. The order is asserted in `next_frame`, the size is asserted in `encode`, and the
 //! buffers are checked by `check_invariants`.
+//!
+//! An acknowledgement has a bitmap of the next 256 segments, so only a lost one is sent again. The
+//! limit on the segments in flight shrinks only after heavy loss, which means that a queue has
+//! overflowed. Occasional loss must not throttle the connection to a distant peer.
 
 mod client;
 mod packet;
@@ -15,7 +19,7 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -25,6 +29,7 @@ use self::{
     packet::{Ack, FrameSegment, HEADER_BYTES, PACKET_BYTES_MAX, WINDOW_SEGMENTS},
     sender::Sender,
 };
+use crate::base::collections::SlabMap;
 #[cfg(any(test, feature = "sim"))]
 use crate::base::invariant::ensure;
 
@@ -37,7 +42,7 @@ pub(crate) struct Channel {
     /// The first segment that has not been consumed.
     next: u64,
     /// The received segments from `next` on.
-    received: BTreeMap<u64, FrameSegment>,
+    received: SlabMap<u64, FrameSegment>,
     /// The consumed part of an incomplete frame.
     frame: Vec<u8>,
     /// Whether an acknowledgement must be sent, even if there is no segment to carry it.
@@ -57,7 +62,7 @@ impl Channel {
             token,
             sender: Sender::new(bytes_max.min(PACKET_BYTES_MAX) - HEADER_BYTES, round_trip),
             next: 0,
-            received: BTreeMap::new(),
+            received: SlabMap::new(),
             frame: Vec::new(),
             owes_ack: false,
         }
@@ -131,7 +136,7 @@ impl Channel {
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         let window = self.next..self.next + WINDOW_SEGMENTS as u64;
         let ends =
-            self.received.first_key_value().into_iter().chain(self.received.last_key_value());
+            self.received.first_key_value().into_iter().chain(self.received.iter().next_back());
         for (number, _) in ends {
             ensure!(window.contains(number), "segment {number} is buffered outside {window:?}");
         }

@@ -3,7 +3,7 @@
 //! The link has a round trip of 80 ms. `Channel::new` takes an arbitrary token, the size limit of a
 //! packet, and the first estimate of the round trip.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use testkit::random::SplitMix;
 

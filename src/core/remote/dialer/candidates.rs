@@ -1,4 +1,8 @@
 //! The addresses that a client knows, and the order in which it dials them.
+//!
+//! The list of addresses from a member with a leader replaces those that were reported earlier. The
+//! list of a member without a leader may be out of date, so it only adds addresses, and removes
+//! none.
 
 use std::time::Duration;
 

@@ -1,17 +1,22 @@
 //! Admin requests: for a member's status, its image, the load of its clients, or a leadership
 //! transfer.
 //!
-//! A response arrives in chunks, and the link asks for each chunk after the first, so a large one
-//! does not delay other responses. The number of a request is also its ticket.
+//! A response arrives in chunks, and the link asks for only as many as keep the connection busy,
+//! so a large one does not delay other responses.
+//!
+//! The number of a request is also its ticket.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ConnectionState, Link, LinkEvent};
-use crate::core::{
-    remote::{ClientMessage, ClientPayload, ServerPayload},
-    request::{AdminRequest, RequestError, SubmitError, Ticket},
+use super::{ConnectionState, Link, LinkEvent, chunks::ChunkWindow, pages::TRANSFER_TIME_MAX};
+use crate::{
+    base::flow::QueueTime,
+    core::{
+        remote::{ClientMessage, ClientPayload, ServerPayload},
+        request::{AdminRequest, RequestError, SubmitError, Ticket},
+    },
 };
 
 /// An administrative request whose response is not complete yet.
@@ -22,6 +27,9 @@ pub(super) struct PendingAdminRequest {
     is_sent: bool,
     /// The chunks received from the current member.
     chunks: Vec<Bytes>,
+    window: ChunkWindow,
+    /// The shortest time that one of those chunks has taken.
+    fastest_chunk: Option<Duration>,
     /// The time of the request or of the last chunk.
     progress_at: Duration,
 }
@@ -35,6 +43,8 @@ impl PendingAdminRequest {
     pub(super) fn disconnected(&mut self) {
         self.is_sent = false;
         self.chunks.clear();
+        self.window = ChunkWindow::default();
+        self.fastest_chunk = None;
     }
 
     /// Returns whether a member without a leader can answer this request. The image of such a
@@ -54,8 +64,14 @@ impl Link {
     /// Submits a request, and returns the ticket that its response will carry.
     pub(crate) fn admin_request(&mut self, kind: AdminRequest) -> Ticket {
         let number = self.next_number();
-        let request =
-            PendingAdminRequest { kind, is_sent: false, chunks: Vec::new(), progress_at: self.now };
+        let request = PendingAdminRequest {
+            kind,
+            is_sent: false,
+            chunks: Vec::new(),
+            window: ChunkWindow::default(),
+            fastest_chunk: None,
+            progress_at: self.now,
+        };
         self.admin_requests.insert(number, request);
         // This counts the requests whose responses the host has yet to take. `next_event` lowers
         // it.
@@ -115,8 +131,9 @@ impl Link {
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
     }
 
-    /// Stores a chunk, and either requests the next one or reports the complete response.
+    /// Stores a chunk, and either requests further ones or reports the complete response.
     fn receive_chunk(&mut self, number: u64, data: Bytes, last: bool) {
+        let round_trip = self.round_trip();
         let Some(request) = self.admin_requests.get_mut(&number) else { return };
         request.progress_at = self.now;
         request.chunks.push(data);
@@ -127,7 +144,17 @@ impl Link {
         }
 
         if !last {
-            self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
+            // The confirmation of a keep-alive cannot pass the chunks in the network, so a slow
+            // link gets one at a time.
+            let allowed = QueueTime::for_ttl(self.ttl_min).limit(TRANSFER_TIME_MAX);
+            let max = request.fastest_chunk.map_or(1, |fastest| {
+                let transfer = fastest.saturating_sub(round_trip).max(allowed / CHUNKS_MAX);
+                (allowed.div_duration_f32(transfer) as usize).max(1)
+            });
+            // The member ignores the requests that are left after the last chunk.
+            for _ in 0..request.window.advance(self.now, &mut request.fastest_chunk, max) {
+                self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });
+            }
             return;
         }
         if let Some(PendingAdminRequest { chunks, .. }) = self.admin_requests.remove(&number) {
@@ -165,3 +192,6 @@ impl Link {
         }
     }
 }
+
+/// The most chunks in flight. Each has up to 1 MiB, which the member encodes in its loop.
+const CHUNKS_MAX: u32 = 8;

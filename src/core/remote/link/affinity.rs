@@ -1,5 +1,12 @@
 //! The choice of the cluster that a client belongs to (docs/design/remote.md, "Staying in one
 //! cluster").
+//!
+//! Before the first pin, the link can check only the cluster's name, and does so if the application
+//! has given one. After that, the lineage alone decides, so a successor may have another name.
+//!
+//! A member that refuses clients is not pinned, because it may belong to a cluster that was just
+//! restored from a backup. If an operator restored a backup by mistake while the original still
+//! ran, a pin would draw the client away from the original for good.
 
 use thiserror::Error;
 

@@ -1,6 +1,12 @@
 //! The changes of a link's [`ConnectionState`]: whether to use a member, and when to leave it
 //! (docs/design/remote.md, "Rules", rule 3). `liveness` detects a member that does not respond at
 //! all, and `affinity` one of another cluster.
+//!
+//! A link leaves its member if a request to open or attach a session is unanswered for 2 s, or a
+//! probe for 3 s. A probe is a linearizable read without content, which the link sends every 3 s,
+//! or every 10 s if the client has no sessions, watches or requests. A link stays with a member
+//! without a leader only to finish a request for its status, which tells an operator what is wrong,
+//! or for an image under `Connect::allow_stale_images`.
 
 use std::time::Duration;
 

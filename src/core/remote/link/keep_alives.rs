@@ -6,6 +6,11 @@
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
 //! one confirms it. Waiting for the handles' next keep-alive instead would use up a third of the
 //! TTL. Checked by `check_invariants`.
+//!
+//! A healthy cluster under load can exceed the timeout of a short session, so the link pings its
+//! member halfway through that timeout. A member that answers the ping has until the end of the
+//! lease to answer the keep-alive. A failover would not help, because a new keep-alive would have
+//! to wait behind the same load again.
 
 use std::time::Duration;
 

@@ -1,5 +1,19 @@
 //! Detection of a member that has stopped responding, and the measurements that lengthen the link's
 //! timeouts (docs/design/remote.md, "Choosing a member").
+//!
+//! A link that waits for a response pings its member after 200 ms of silence, and leaves it after
+//! another 500 ms plus an allowance for the latency. It does not ping while leaving would make the
+//! outcome of a write unknown, while a ping would wait behind much data, or if the client knows no
+//! other member.
+//!
+//! The *slack* lengthens the timeouts of an attach, a probe and a keep-alive, according to the
+//! measured times of a commit and of a dial. It is meant for slow commits, and must not delay the
+//! detection of a silent member. The slack could also outlast the lease, so it ends when two thirds
+//! of the lease have passed, which leaves the last third for the move. The exception is a cluster
+//! whose commits are so slow that no other member could renew the lease in time.
+//!
+//! The link starts to ping its member as soon as a keep-alive has exceeded its timeout without the
+//! slack.
 
 use std::time::Duration;
 

@@ -2,10 +2,20 @@
 //!
 //! A response reaches the host only after the follower has the events that precede it, or after the
 //! host was told that the follower is behind.
+//!
+//! A reload holds back no request. The member replaces the watch when it takes the view, so a
+//! response follows either the old watch's events or the first chunk. If that is the only chunk,
+//! the follower is never behind. Otherwise the link tells the host that it is, until a progress
+//! notification has followed the last chunk.
+//!
+//! A load fails with `ChangesTooFast` if its events exceed its content by 64 MiB, if more than 1
+//! MiB of them keep the next chunk away for a quarter of the request timeout, or if three
+//! connections end during its transfers. The link reconnects, so that no response waits behind the
+//! queued events. A follower that has a value tries again after 5 s.
 
-use std::{collections::VecDeque, mem, time::Duration};
+use std::mem;
 
-use super::{Link, LinkEvent};
+use super::{Link, LinkEvent, chunks::ChunkWindow};
 use crate::{
     base::{id::Zxid, mutant::Mutant},
     core::{
@@ -49,10 +59,7 @@ pub(super) struct Transfer {
     /// The events and access reports that follow the content, in their order.
     later: Vec<ServerPayload>,
     later_bytes: usize,
-    /// The time of each request for a chunk that has not arrived.
-    requests: VecDeque<Duration>,
-    /// The number of chunks to have in flight.
-    window: usize,
+    window: ChunkWindow,
 }
 
 impl Follower {
@@ -129,7 +136,7 @@ impl Link {
             return self.finish_transfer(number, zxid, *transfer);
         }
 
-        let count = transfer.request_chunks(self.now, &mut self.fastest_chunk);
+        let count = transfer.window.advance(self.now, &mut self.fastest_chunk, CHUNKS_MAX);
         follower.stage = LoadStage::Transferring(transfer);
         self.arming_watches.insert(number, self.now);
         self.fall_behind(number);
@@ -227,32 +234,8 @@ impl Link {
     }
 }
 
-impl Transfer {
-    /// Records the arrival of a chunk, and returns the number of further ones to request. `fastest`
-    /// is the shortest time that a chunk has taken on this connection.
-    ///
-    /// Responses queue behind the requested chunks. The window therefore doubles with each round
-    /// trip only until the chunks take longer, which shows that the link is full.
-    fn request_chunks(&mut self, now: Duration, fastest: &mut Option<Duration>) -> usize {
-        // The first chunk comes without a request.
-        let is_queued = self.requests.pop_front().is_some_and(|requested_at| {
-            let time = now.saturating_sub(requested_at);
-            let least = fastest.map_or(time, |fastest| fastest.min(time));
-            *fastest = Some(least);
-            time > least + least / 2 + JITTER
-        });
-        let window = if is_queued { self.window - 1 } else { self.window + 1 };
-        self.window = window.clamp(1, CHUNKS_MAX);
-        let count = self.window.saturating_sub(self.requests.len());
-        self.requests.extend(std::iter::repeat_n(now, count));
-        count
-    }
-}
-
 /// The most chunks in flight, which have about 16 MiB.
 const CHUNKS_MAX: usize = 64;
-/// The delay of a chunk that a busy machine explains as well as a queue.
-const JITTER: Duration = Duration::from_millis(25);
 /// The approximate size of a znode or a message without its path and data.
 const ENTRY_BYTES: usize = 128;
 /// The most by which the changes during a transfer may exceed its znodes.

@@ -16,6 +16,7 @@
 
 mod admin;
 mod affinity;
+mod chunks;
 mod claims;
 mod connection;
 mod endpoint;
@@ -57,6 +58,7 @@ use self::{
 };
 use crate::{
     base::{
+        collections::{SlabMap, SlabSet},
         id::{ClusterId, Lineage, SessionId, Zxid},
         mutant::Mutant,
         op::Identities,
@@ -120,39 +122,39 @@ pub(crate) struct Link {
     /// The session and request number of each write whose caller still waits. The key is not the
     /// sequence number, because two writes can have the same: a close takes over that of a refused
     /// write, which the handles may also use again.
-    awaited_writes: BTreeSet<(SessionId, u64)>,
-    sessions: BTreeMap<SessionId, LinkSession>,
+    awaited_writes: SlabSet<(SessionId, u64)>,
+    sessions: SlabMap<SessionId, LinkSession>,
     /// The sessions whose requests are paced after a refusal, or were until recently.
-    throttles: BTreeMap<SessionId, throttle::Throttle>,
+    throttles: SlabMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
-    attach_attempts: BTreeMap<u64, SessionAttempt>,
+    attach_attempts: SlabMap<u64, SessionAttempt>,
     /// The link's latest attempt to attach each of its sessions again.
-    reattachments: BTreeMap<SessionId, Reattachment>,
+    reattachments: SlabMap<SessionId, Reattachment>,
     /// The application's latest attempt to take over each session from another client, until the
     /// result is known. It is kept apart from `sessions`, because it must outlive an attachment of
     /// that session that the link already has.
-    takeovers: BTreeMap<SessionId, SessionTakeover>,
+    takeovers: SlabMap<SessionId, SessionTakeover>,
     /// Keep-alives in flight, by number.
-    renewals: BTreeMap<u64, Renewal>,
+    renewals: SlabMap<u64, Renewal>,
     /// The watches and claims, by number.
-    watches: BTreeMap<u64, LinkWatch>,
+    watches: SlabMap<u64, LinkWatch>,
     /// The watches of each session.
-    session_watches: BTreeSet<(SessionId, u64)>,
+    session_watches: SlabSet<(SessionId, u64)>,
     /// Watches that must deliver their missed events before any request is sent.
     lagging_watches: BTreeSet<u64>,
     /// The claims that the member has yet to check, each with its session. The handles are not told
     /// of that session's renewals meanwhile.
-    unchecked_claims: BTreeSet<(SessionId, u64)>,
+    unchecked_claims: SlabSet<(SessionId, u64)>,
     /// The changes in the status of claims, until the host takes them.
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
     /// The new watches and the loads in progress, each with the time of its last progress.
-    arming_watches: BTreeMap<u64, Duration>,
+    arming_watches: SlabMap<u64, Duration>,
     /// The shortest time from the request for a chunk of content to its arrival on this connection.
     fastest_chunk: Option<Duration>,
     /// The shortest TTL of any session or lease, updated at each tick.
     ttl_min: Duration,
     /// The requests for a status, an image and the like, by number.
-    admin_requests: BTreeMap<u64, PendingAdminRequest>,
+    admin_requests: SlabMap<u64, PendingAdminRequest>,
     /// Whether a member without a leader may provide an image.
     allows_stale_images: bool,
     /// Watches that the member refused for now, and that are retried at the next tick.
@@ -273,22 +275,22 @@ impl Link {
             pending_bytes: 0,
             unanswered: 0,
             pages: pages::PageWindow::default(),
-            awaited_writes: BTreeSet::new(),
-            sessions: BTreeMap::new(),
-            throttles: BTreeMap::new(),
-            attach_attempts: BTreeMap::new(),
-            reattachments: BTreeMap::new(),
-            takeovers: BTreeMap::new(),
-            renewals: BTreeMap::new(),
-            watches: BTreeMap::new(),
-            session_watches: BTreeSet::new(),
+            awaited_writes: SlabSet::new(),
+            sessions: SlabMap::new(),
+            throttles: SlabMap::new(),
+            attach_attempts: SlabMap::new(),
+            reattachments: SlabMap::new(),
+            takeovers: SlabMap::new(),
+            renewals: SlabMap::new(),
+            watches: SlabMap::new(),
+            session_watches: SlabSet::new(),
             lagging_watches: BTreeSet::new(),
-            unchecked_claims: BTreeSet::new(),
+            unchecked_claims: SlabSet::new(),
             claim_updates: VecDeque::new(),
-            arming_watches: BTreeMap::new(),
+            arming_watches: SlabMap::new(),
             fastest_chunk: None,
             ttl_min: Duration::MAX,
-            admin_requests: BTreeMap::new(),
+            admin_requests: SlabMap::new(),
             is_address_learned: false,
             allows_stale_images: false,
             watches_to_retry: Vec::new(),

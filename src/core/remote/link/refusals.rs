@@ -8,6 +8,12 @@
 //!
 //! Invariant: a session's write that has timed out is applied before its later ones, or the session
 //! ends. It is never dropped. Asserted in `drop_unapplied`.
+//!
+//! The responses to the requests behind a retried one are discarded, because a read among them
+//! could have missed the effect of a write that precedes it. A read that is sent again, after a
+//! refusal or a failover, may see later writes of its session. If the link reports the refusal of a
+//! write, a pending close of the session does not fail, but is sent with the unused sequence
+//! number.
 
 use std::time::Duration;
 

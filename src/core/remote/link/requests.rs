@@ -274,7 +274,14 @@ impl Link {
         }
 
         let what = match pending.operation.clone() {
-            PendingOperation::Read(read) => ClientPayload::Read(self.make_monotonic(read)),
+            PendingOperation::Read(mut read) => {
+                if let ReadOp::Scan { list, snapshot: Some(_) } = &mut read.op {
+                    if pending.operation.page().is_some() && list.after.is_some() {
+                        self.pages.extend(list);
+                    }
+                }
+                ClientPayload::Read(self.make_monotonic(read))
+            }
             PendingOperation::Request(Request::OpenSession { secret, ttl, identities }) => {
                 // Rule 1: a delayed copy of the previous attempt must not be mistaken for this one.
                 let is_retry = pending.was_sent && !Mutant::SecretKept.active();

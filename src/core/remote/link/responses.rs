@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     base::{
+        flow::QueueTime,
         id::Zxid,
         op::{OpError, Outcome},
     },
@@ -19,8 +20,8 @@ use crate::{
 };
 
 impl Link {
-    /// Handles a [`Reply`](crate::core::remote::ServerPayload::Reply), according to the kind of request
-    /// that it answers.
+    /// Handles a [`Reply`](crate::core::remote::ServerPayload::Reply), according to the kind of
+    /// request that it answers.
     pub(super) fn handle_reply(
         &mut self,
         number: u64,
@@ -134,7 +135,7 @@ impl Link {
             return self.finish_rollback_check(zxid);
         }
         // No caller waits for the response to a read that has timed out, or to a ping.
-        let Some(Pending { operation: PendingOperation::Read(read), .. }) =
+        let Some(Pending { operation: PendingOperation::Read(read), requested_at, .. }) =
             self.pending.get(&number)
         else {
             return;
@@ -147,6 +148,11 @@ impl Link {
             // usually short, and says little about the next scan.
             let is_remainder = is_later && page.head.resume.is_none();
             self.pages.record(page.children_bytes(), is_remainder);
+            if page.head.resume.is_some() {
+                let time = self.now.saturating_sub(*requested_at);
+                let queue = QueueTime::for_ttl(self.ttl_min);
+                self.pages.record_time(page.children_bytes(), time, self.round_trip(), queue);
+            }
         }
         // The session may have been taken over with leases that its previous client has created.
         // The link learns their TTLs here, which it needs to renew them.

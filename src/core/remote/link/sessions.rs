@@ -3,13 +3,18 @@
 //!
 //! A *call* is a pending request of the application, unlike the attach requests that the link makes
 //! by itself.
+//!
+//! A link that attaches with a `SessionKey` first checks the key, by an attach that is certain to
+//! fail and so reports the current epoch. The check and the attach are two requests, so two
+//! concurrent calls with one key can both pass the check and succeed. The later attachment then
+//! ends the earlier.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::{Link, keep_alives::KeptLease, requests::PendingOperation};
 use crate::{
     base::{
-        collections::CollectOrdered,
+        collections::SlabMap,
         id::{LeaseId, Secret, SessionId},
         mutant::Mutant,
         op::{Identities, OpError},
@@ -43,7 +48,7 @@ pub(super) struct LinkSession {
     /// The number of the pending close request.
     pub(super) close_request: Option<u64>,
     /// The session's own lease under `None`, and its additional leases.
-    pub(super) leases: BTreeMap<Option<LeaseId>, KeptLease>,
+    pub(super) leases: SlabMap<Option<LeaseId>, KeptLease>,
 }
 
 /// An open or attach request in flight.
@@ -276,7 +281,7 @@ impl Link {
                 acked: 0,
                 short_ttl: None,
                 close_request: None,
-                leases: std::iter::once((None, KeptLease::new(ttl, self.now))).collect_map(),
+                leases: std::iter::once((None, KeptLease::new(ttl, self.now))).collect(),
             };
             let epoch = state.reported_epoch();
             self.sessions.insert(session, state);

@@ -219,9 +219,12 @@ fn a_member_without_a_leader_provides_an_image_only_if_that_is_allowed() {
     assert!(link.reason_to_leave().is_some(), "an empty member has no state to back up");
 
     link.connected();
+    let mut requested = 0;
     for second in 1..20 {
         tell(&mut link, 0, ServerPayload::State(leaderless(1)));
-        assert!(link.send(1 << 20).is_some());
+        let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
+        requested += sent.filter(|message| message.number == number).count() as u64;
+        assert!(requested >= second, "the next chunk has been requested");
         link.begin_turn(Duration::from_secs(second));
         link.tick();
         assert_eq!(link.reason_to_leave(), None, "a long transfer continues");

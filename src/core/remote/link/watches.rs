@@ -7,6 +7,11 @@
 //! After a failover, an established watch *lags* until the new member has replayed the events that
 //! it has missed. A progress notification tells the link that the replay has ended. Like an event,
 //! it costs one credit.
+//!
+//! A watch that runs out of credit loses the order of events and responses. That happens if the
+//! application has a whole buffer of unread events, as it can on a member. It also happens if over
+//! half a buffer of events arrives within a round trip, because the link returns credit to the
+//! member only once half of it is used.
 
 use std::num::NonZeroU32;
 

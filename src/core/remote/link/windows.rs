@@ -1,14 +1,17 @@
 //! The windows of both directions of a connection (docs/design/flow-control.md, "Windows").
+//!
+//! A list, and the request for the initial content of a followed path, are small requests with
+//! large responses, which delay all messages behind them. Each such request therefore counts with
+//! the expected size of its response.
+//!
+//! In the other direction, the client reports to the member how much more it accepts.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    time::Duration,
-};
+use std::{collections::VecDeque, mem, time::Duration};
 
 use super::{Link, requests::PendingOperation};
 use crate::{
     base::{
+        collections::SlabMap,
         flow::{FairQueue, Flow, FlowAdmission, QueueTime, Source, Throughput},
         id::SessionId,
         mutant::Mutant,
@@ -33,9 +36,9 @@ pub(super) struct SendWindow {
     new_watches: VecDeque<ClientMessage>,
     /// The requests in flight, by number. A request stays until its response arrives, even if it
     /// has timed out.
-    in_flight: BTreeMap<u64, Sent>,
+    in_flight: SlabMap<u64, Sent>,
     /// The number of requests in flight of each flow.
-    counts: BTreeMap<Flow, usize>,
+    counts: SlabMap<Flow, usize>,
     /// The total size of `in_flight`.
     bytes: u64,
     /// The rate at which requests are answered, which determines the size of the window.
@@ -275,6 +278,11 @@ impl Link {
             debug_assert!(!pending.was_sent || pending.is_repeatable(), "{pending:?} is resent");
             pending.was_sent = true;
         }
+    }
+
+    /// Estimates the round trip to the member. A dial and a request each take at least one.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.liveness.dial_time().min(self.send_window.throughput.latency().unwrap_or_default())
     }
 
     /// Starts to limit the data that the member sends.

@@ -362,6 +362,7 @@ fn read_to_proto(read: &Read) -> proto::ReadAsk {
             snapshot: snapshot.map(snapshot_to_proto),
             with_acl: list.with_acl,
             selects_itself: list.selects_itself,
+            fill_blocks: list.fill_blocks.into(),
         }),
         // `View` is listed only to make the match complete. A view cannot leave the member's
         // process, so `Link` refuses that read.
@@ -418,6 +419,7 @@ fn read_from_proto(proto: proto::ReadAsk) -> Option<Read> {
             list: Box::new(List {
                 with_acl: scan.with_acl,
                 selects_itself: scan.selects_itself,
+                fill_blocks: scan.fill_blocks.try_into().ok()?,
                 ..list_from_proto(scan.list?).ok()?
             }),
             snapshot: match scan.snapshot {

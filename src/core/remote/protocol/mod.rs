@@ -1,7 +1,7 @@
 //! The messages between remote clients and members, and their encoding.
 //!
-//! The messages carry the types of [`request`](crate::core::request), so a handle works the same with a
-//! local or a remote member.
+//! The messages carry the types of [`request`](crate::core::request), so a handle works the same
+//! with a local or a remote member.
 //!
 //! A connection carries *frames*. Each frame has one or more length-prefixed items, and each
 //! item is one message.

@@ -5,7 +5,7 @@
 //! [`ConnectionBacklog::push`], and builds its frames with [`ConnectionBacklog::fill`].
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     base::{
+        collections::SlabMap,
         cost::{self, Unit},
         id::{SessionId, Zxid},
         mutant::Mutant,
@@ -23,7 +24,7 @@ use crate::{
             ClientMessage, ClientPayload, ServerMessage, ServerPayload, TrafficClass,
             edits::{Base, EditEncoder},
         },
-        request::{ReadOutcome, Request},
+        request::{Read, ReadOp, ReadOutcome, Request},
     },
 };
 
@@ -43,7 +44,7 @@ pub(crate) struct ConnectionBacklog {
     /// overtake them.
     values: VecDeque<Value>,
     /// The number of entries in `values` for each session.
-    values_of: BTreeMap<SessionId, usize>,
+    values_of: SlabMap<SessionId, usize>,
     /// The value of `sent_bytes` from which the next value may be sent although `ordered` has
     /// messages. Both queues thus get an equal share of the connection.
     next_value_from: u64,
@@ -55,7 +56,7 @@ pub(crate) struct ConnectionBacklog {
     /// data is counted only once.
     last_shared: Option<Zxid>,
     /// The part of `event_bytes` that is in large messages, by transaction.
-    large_event_bytes: BTreeMap<Zxid, usize>,
+    large_event_bytes: SlabMap<Zxid, usize>,
     /// The state for sending only the changed lines of large values.
     edits: EditEncoder,
     /// The size of all messages that were sent so far.
@@ -90,7 +91,13 @@ struct Value {
 
 impl ConnectionBacklog {
     /// Counts a request from the client, and records what determines the queue of its responses.
-    pub(crate) fn received(&mut self, message: &ClientMessage) {
+    pub(crate) fn received(&mut self, message: &mut ClientMessage) {
+        // Each unanswered request can keep a page in memory, so only a few get an extended one.
+        if let ClientPayload::Read(Read { op: ReadOp::Scan { list, .. }, .. }) = &mut message.what {
+            if self.unanswered >= EXTENDED_PAGES_MAX {
+                list.set_fill_bytes(0);
+            }
+        }
         match message.what.traffic() {
             TrafficClass::Windowed | TrafficClass::Urgent => self.unanswered += 1,
             TrafficClass::ClaimCheck => self.unanswered_checks += 1,
@@ -411,6 +418,8 @@ fn value_bytes(what: &ServerPayload) -> usize {
 pub(crate) const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The number of a client's unanswered requests at which reading pauses.
 pub(in crate::core::remote) const UNANSWERED_MAX: usize = 1_024;
+/// The number of unanswered requests from which a page keeps to the limits of its list.
+const EXTENDED_PAGES_MAX: usize = 8;
 /// The number of queued responses and events above which a client is disconnected.
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of the events queued for one client. Events keep old values in memory.

@@ -4,14 +4,14 @@
 //! A contender that still waits here has sent nothing, so it is simply forgotten when its caller
 //! leaves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::base::id::SessionId;
+use crate::base::{collections::SlabMap, id::SessionId};
 
 /// The contenders that have no znode yet, by session. Each session has its own limit, so that one
 /// whose writes are refused does not hold up the others.
 #[derive(Debug, Default)]
-pub(super) struct Joins(BTreeMap<SessionId, SessionJoins>);
+pub(super) struct Joins(SlabMap<SessionId, SessionJoins>);
 
 #[derive(Debug, Default)]
 struct SessionJoins {

@@ -1,7 +1,7 @@
 //! Runs the contenders for locks and elections.
 //!
-//! These are sans-IO state machines of `crate::core::recipes`. A [`Runner`] drives one [`Machine`]: it
-//! feeds the machine responses and events, and performs the machine's actions on the endpoint.
+//! These are sans-IO state machines of `crate::core::recipes`. A [`Runner`] drives one [`Machine`]:
+//! it feeds the machine responses and events, and performs the machine's actions on the endpoint.
 //!
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
 //! submits them to the endpoint, and queues a [`Report`] for the caller of the contender.
@@ -36,6 +36,7 @@ use self::{
 };
 use crate::{
     base::{
+        collections::SlabSet,
         id::{SessionId, Zxid},
         op::{Event, Filter, Identities, List, OpError},
     },
@@ -57,7 +58,7 @@ use crate::{
 pub(crate) struct Runners {
     running: HashMap<u64, Runner, FixedState>,
     /// The ids of the contenders and orphans of each session.
-    by_session: BTreeSet<(SessionId, u64)>,
+    by_session: SlabSet<(SessionId, u64)>,
     /// The limit on the contenders that are creating their znodes.
     joins: Joins,
     /// The contenders of each path, and their shared queue.

@@ -5,16 +5,18 @@
 //! cache. A contender lists the queue itself if the cache has failed, lags or does not contain its
 //! znode.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    mem,
-};
+use std::{borrow::Cow, collections::HashMap, mem};
 
 use foldhash::fast::RandomState;
 
 use super::{Machine, Runner, Runners};
 use crate::{
-    base::{id::Zxid, op::Identities, path::Path},
+    base::{
+        collections::{Key, SlabMap, SlabSet},
+        id::Zxid,
+        op::Identities,
+        path::Path,
+    },
     core::recipes::{Action, Failure, Input, queue::SharedQueue},
 };
 
@@ -27,7 +29,7 @@ pub(super) struct Queues {
     /// The paths of the groups that may have unanswered requests. Each has the zxid of its shared
     /// queue at the last tick, which shows whether the queue lags, or `None` if it had none
     /// yet.
-    waiting: BTreeMap<Path, Option<Zxid>>,
+    waiting: SlabMap<Path, Option<Zxid>>,
 }
 
 /// The contenders for one path that have the same identities.
@@ -38,7 +40,7 @@ struct Group {
     /// The runner id of the shared queue, once a contender has needed one.
     queue: Option<u64>,
     /// The requests that wait for the shared queue to catch up, lowest zxid first.
-    requests: BTreeSet<PositionRequest>,
+    requests: SlabSet<PositionRequest>,
 }
 
 /// A contender's request for its position, as of the zxid `at_least` or later.
@@ -49,6 +51,14 @@ struct PositionRequest {
     contender: u64,
 }
 
+impl Key for PositionRequest {
+    type Repr = (u64, u64);
+
+    fn repr(&self) -> Cow<'_, (u64, u64)> {
+        Cow::Owned((self.at_least.as_u64(), self.contender))
+    }
+}
+
 impl Queues {
     /// Adds a contender to the group of its path. Returns `false` if the group has other
     /// identities, which may be allowed to see other znodes.
@@ -57,7 +67,7 @@ impl Queues {
             identities: identities.clone(),
             contender_count: 0,
             queue: None,
-            requests: BTreeSet::new(),
+            requests: SlabSet::new(),
         });
         if group.identities != *identities {
             return false;

@@ -1,5 +1,9 @@
 //! Applies a member's reports of what an ACL hides from followers, and warns of denials
 //! (docs/design/service.md, "Hidden changes").
+//!
+//! A reload costs as much as the subtree is large, so the reloads of a follower that keeps becoming
+//! outdated are `RELOAD_INTERVAL` apart. If it is outdated again before each one has completed, its
+//! error becomes `ChangesTooFast` with the third.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

@@ -72,7 +72,7 @@ fn a_follower_does_not_join_one_that_was_removed_after_the_same_transaction() {
     pair.follows.remove(1, &mut pair.link, &mut pair.routes);
     pair.deliver(2, 2);
     // `group_of` maps each follower to its group, so follower 2 is still in its own.
-    assert_eq!(pair.follows.group_of, BTreeMap::from([(2, 2)]));
+    assert_eq!(pair.follows.group_of, SlabMap::from([(2, 2)]));
 }
 
 /// If it joined the group of the first follower, the second would miss the changes up to that

@@ -13,9 +13,10 @@ mod claims;
 mod old_clients;
 mod openings;
 mod state;
+mod submission;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     iter::Peekable,
     mem,
     sync::Arc,
@@ -30,23 +31,23 @@ use self::{
 };
 use crate::{
     base::{
-        collections::{SmallMap, SmallMapExt},
+        collections::{SlabMap, SlabSet, SmallMap, SmallMapExt},
         flow::Source,
         id::{LeaseId, Secret, SessionId, Zxid},
-        op::{Identities, OpError, Outcome, Rights, reserved::SERVER_LIST},
+        op::{Identities, OpError, Outcome, Rights},
         path::Path,
     },
     client::state::stream::Delivery,
     core::{
-        namespace::{Contents, SNAPSHOTS_MAX},
+        namespace::Contents,
         node::Node,
         remote::{
             ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerMessage,
             ServerPayload, ZnodeEntry,
         },
         request::{
-            Attachment, Caller, Chunks, Detach, Endpoint, Load, Output, Read, ReadOutcome, Request,
-            RequestError, SessionEndpoint, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+            Attachment, Chunks, Detach, Endpoint, Load, Output, ReadOutcome, RequestError,
+            SessionEndpoint, SubmitError, Ticket, Watch, WatchEnd, WatchId,
         },
     },
     driver::dispatch::{
@@ -68,7 +69,7 @@ pub(super) struct RemoteServer {
     pub(super) closed_load: Load,
     /// The unanswered requests for the report of the load: the latest request number of each
     /// client.
-    pub(super) load_requests: BTreeMap<ConnectionId, u64>,
+    pub(super) load_requests: SlabMap<ConnectionId, u64>,
 }
 
 /// The queue to one transport.
@@ -101,12 +102,12 @@ struct RemoteClient {
     /// The secrets of the unanswered requests that open a session, by the client's number for them.
     /// The module `openings` needs the secret if it must attach the session anew.
     openings: HashMap<u64, Secret, FixedState>,
-    sessions: BTreeMap<SessionId, RemoteSession>,
+    sessions: SlabMap<SessionId, RemoteSession>,
     /// The node's id of each watch, by the client's number for it.
     watches: HashMap<u64, WatchId, FixedState>,
     /// The node's id of each tracked claim, by the client's number for it. Claims and watches share
     /// their ids and their routes.
-    claims: BTreeMap<u64, WatchId>,
+    claims: SlabMap<u64, WatchId>,
     /// The watches whose initial content is still being sent.
     contents: HashMap<u64, UnsentContent, FixedState>,
     /// The responses to admin requests that are still being sent.
@@ -114,7 +115,7 @@ struct RemoteClient {
     /// The zxids of the latest snapshots in which the client has begun a scan of several pages. A
     /// snapshot here is a view of the tree that the node keeps for the later pages. The client may
     /// release only these snapshots.
-    scanned: BTreeSet<Zxid>,
+    scanned: SlabSet<Zxid>,
 }
 
 /// The rest of a watch's initial content.
@@ -601,143 +602,6 @@ impl RemoteServer {
     }
 }
 
-impl RemoteClient {
-    /// Submits a request with the client's identities. Keep-alives have no ticket.
-    fn request(
-        &mut self,
-        number: u64,
-        request: Request,
-        node: &mut Node,
-    ) -> Result<Option<Ticket>, SubmitRejection> {
-        let identities = self.identities.clone();
-        let request = match request {
-            // The address of a new server is part of a membership change.
-            Request::Txn { txn, .. } if self.may_administer() && txn.only_sets(SERVER_LIST) => {
-                Request::Txn { identities: Identities::superuser(), txn }
-            }
-            Request::Txn { txn, .. } => Request::Txn { identities, txn },
-            Request::OpenSession { secret, ttl, .. } => {
-                let request = Request::OpenSession { secret, ttl, identities };
-                // `submit` refuses a new session on a full disk, so that the client moves to a
-                // member with room. If no other member has room, the session is opened anyway,
-                // because a service needs one to delete anything: `reopen_session` is `submit`
-                // without that check.
-                let ticket = if node.others_have_room() {
-                    SessionEndpoint::submit(node, request)?
-                } else {
-                    SessionEndpoint::reopen_session(node, request)?
-                };
-                self.openings.insert(number, secret);
-                return Ok(Some(ticket));
-            }
-            Request::Attach { session, secret, epoch, .. } => {
-                Request::Attach { session, secret, epoch, identities }
-            }
-            Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
-                if !self.has_attached(seq.session, seq.epoch) =>
-            {
-                return Err(not_attached(seq.session, seq.epoch).into());
-            }
-            Request::SessionTxn { .. } | Request::CloseSession { .. } => request,
-            Request::KeepAlive { session, epoch, .. } => {
-                return Ok(self.keep_alive(number, (session, epoch), None, request, node)?);
-            }
-            Request::KeepLeaseAlive { session, epoch, lease } => {
-                return Ok(self.keep_alive(
-                    number,
-                    (session, epoch),
-                    Some(lease),
-                    request,
-                    node,
-                )?);
-            }
-            // The remaining requests change the cluster.
-            request if self.may_administer() => request,
-            _ => return Err(SubmitRejection::NotSuperuser),
-        };
-        Ok(Some(SessionEndpoint::submit(node, request)?))
-    }
-
-    /// Submits a read with the client's identities, or in one of its sessions.
-    fn read(&self, read: Read, node: &mut Node) -> Result<Ticket, SubmitError> {
-        let caller = self.caller(&read.caller)?;
-        SessionEndpoint::read(node, Read { caller, ..read })
-    }
-
-    /// Submits a keep-alive, and remembers its number until a renewal confirms it.
-    fn keep_alive(
-        &mut self,
-        number: u64,
-        (session, epoch): (SessionId, u64),
-        lease: Option<LeaseId>,
-        request: Request,
-        node: &mut Node,
-    ) -> Result<Option<Ticket>, SubmitError> {
-        let attached = match self.sessions.get_mut(&session) {
-            Some(attached) if attached.epoch == epoch => attached,
-            _ => return Err(not_attached(session, epoch)),
-        };
-        let ttl = match lease {
-            None => attached.ttl,
-            Some(lease) => node.lease_ttl(lease).ok_or(SubmitError::NoLease { session, lease })?,
-        };
-        SessionEndpoint::submit(node, request)?;
-
-        if attached.renewals.len() >= RENEWALS_MAX {
-            attached.prune_renewals(lease, node);
-        }
-        let accepted_at = node.now();
-        let until = node.earliest_end(accepted_at, ttl);
-        attached.renewals.push_back(Renewal { number, lease, accepted_at, until });
-        Ok(None)
-    }
-
-    /// Remembers the snapshot of a scan that has further pages.
-    fn remember_scan(&mut self, found: &ReadOutcome) {
-        let ReadOutcome::Scanned { page, snapshot: (_, zxid) } = found else { return };
-        // The last page names no position at which to resume.
-        if page.head.resume.is_none() {
-            return;
-        }
-        let is_new = self.scanned.insert(*zxid);
-        // The node keeps no more snapshots than this, so the oldest is likely to be gone.
-        if is_new && self.scanned.len() > SNAPSHOTS_MAX {
-            self.scanned.pop_first();
-        }
-    }
-
-    /// Returns whether the client has attached `session` with this epoch.
-    fn has_attached(&self, session: SessionId, epoch: u64) -> bool {
-        self.sessions.get(&session).is_some_and(|attached| attached.epoch == epoch)
-    }
-
-    /// Restricts `caller` to the client's own identities and sessions.
-    fn caller(&self, caller: &Caller) -> Result<Caller, SubmitError> {
-        match caller {
-            Caller::Plain(_) => Ok(Caller::Plain(self.identities.clone())),
-            Caller::Session(session) if self.sessions.contains_key(session) => Ok(caller.clone()),
-            Caller::Session(session) => Err(SubmitError::not_attached_in_any_epoch(*session)),
-        }
-    }
-}
-
-impl RemoteSession {
-    /// Makes room for a keep-alive of `lease`. Forgets the oldest keep-alives of that lease, and
-    /// every keep-alive whose lease has ended.
-    fn prune_renewals(&mut self, lease: Option<LeaseId>, node: &Node) {
-        // A later keep-alive of a lease covers the earlier ones, but not those of other leases.
-        let count = self.renewals.iter().filter(|renewal| renewal.lease == lease).count();
-        let mut excess = count.saturating_sub(LEASE_RENEWALS_MAX - 1);
-        self.renewals.retain(|renewal| {
-            if excess > 0 && renewal.lease == lease {
-                excess -= 1;
-                return false;
-            }
-            renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
-        });
-    }
-}
-
 impl From<SubmitError> for SubmitRejection {
     fn from(error: SubmitError) -> Self {
         Self::Refused(error)
@@ -756,15 +620,6 @@ fn read_result_payload(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     ServerPayload::Reply { zxid, result: Ok(Some(outcome)) }
 }
 
-fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
-    SubmitError::NotAttached { session, epoch }
-}
-
-/// The number of a session's uncommitted keep-alives at which they are pruned. They pile up while
-/// there is no quorum.
-const RENEWALS_MAX: usize = 64;
-/// The number of its newest keep-alives that a lease keeps when it is pruned.
-const LEASE_RENEWALS_MAX: usize = 8;
 /// The size limits of one chunk of initial content.
 const CONTENT_NODES: usize = 2_048;
 const CONTENT_BYTES: usize = 256 << 10;

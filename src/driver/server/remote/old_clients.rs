@@ -1,4 +1,15 @@
 //! The refusal of clients before release 0.9 (docs/design/remote.md, "Supported releases").
+//!
+//! An old client shows itself by a request before its window or a watch without `in_parts` (up to
+//! 0.4), by a watch with `is_claim` (0.5), or by the watch of a follower without `takes_reports`
+//! (up to 0.8). Serving one up to 0.5 would let it miss the removal of a claim. A client of 0.6 to
+//! 0.8 that starts no follower sends the same requests as one of 0.9, and is served like one. Admin
+//! requests, such as for the status, are answered for any release.
+//!
+//! The member tells the client that its sessions have moved, refuses the request with the remedy,
+//! and sends a state that refuses clients. Closing the connection would not be enough: the client
+//! would attach its sessions again, and so renew claims that no member tracks. The sessions
+//! themselves are left to expire, because the client may not get these messages.
 
 use std::{mem, time::Duration};
 

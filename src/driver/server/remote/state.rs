@@ -7,7 +7,7 @@ use std::{mem, time::Duration};
 
 use super::RemoteServer;
 use crate::{
-    base::collections::{self, CollectOrdered},
+    base::collections::{self, SlabSet},
     client::state::contact::LEADERLESS_MAX,
     core::{
         node::Node,
@@ -92,7 +92,7 @@ impl RemoteServer {
         if !self.state_announcements.has_requested_progress {
             self.state_announcements.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
-            let watches = watches.copied().collect_set();
+            let watches: SlabSet<_> = watches.copied().collect();
             for &watch in &watches {
                 node.progress(watch);
             }

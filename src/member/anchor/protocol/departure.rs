@@ -1,5 +1,15 @@
 //! The times of an orderly stop: how long the last voter waits for a successor, and how long the
-//! process stays for one (docs/design/stopping.md, "Waiting for a successor").
+//! process stays for one (docs/design/anchor.md, "Waiting for a successor").
+//!
+//! A closed record makes all instances discard their data. If the voter has won a tie-break, and no
+//! other member has caught up since, the loser may have the only other copy of the tree. The voter
+//! then stops without closing, and leaves its store and the idle record, exactly as a kill would.
+//!
+//! The limits on a stop count from the beginning of the stop, and the last quarter of each is
+//! reserved for the write that closes the record. A cluster without a leader cannot admit a
+//! successor, so the wait for one that has not joined restarts while there is no leader. The
+//! longest patience does not apply with `wait_for_successor(false)`, or to an instance that could
+//! hand nothing over, because it lacks disk space, or needs the anchor and cannot use it.
 
 use std::time::Duration;
 

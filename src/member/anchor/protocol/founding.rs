@@ -3,6 +3,21 @@
 //!
 //! A record is *vacant* if it describes no living cluster. An idle record can be replaced too, and
 //! the functions here then treat it as vacant.
+//!
+//! - For a rescuing record, the count of the wait restarts whenever the instance hears of a leader
+//!   of the old cluster, because that leader may still be renewing leases.
+//! - For a blank record, a failed call restarts the count, because a running cluster may have been
+//!   unable to write its record during that failure. For a closed record it does not, because
+//!   leases expire whether or not the anchor works.
+//! - An empty instance does not replace a blank record while a member answers at one of its
+//!   configured `seeds`, because that answer shows that a cluster exists.
+//!
+//! The founder saves its new lineage in a file before the write, so that it recognizes the record
+//! as its own after a lost reply or a crash.
+//!
+//! An instance that restarts begins its count again, so one that keeps restarting might never reach
+//! the end of a closed record's wait. A waiting instance therefore writes the remaining time to the
+//! closed record as the new wait.
 
 use std::{iter, time::Duration};
 

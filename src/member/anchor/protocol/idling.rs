@@ -1,9 +1,24 @@
 //! The last voter while it waits for a successor. It shortens the record's wait with the line
-//! `idle`, so that its kill costs less than a recovery (docs/design/stopping.md, "Idling").
+//! `idle`, so that its kill costs less than a recovery (docs/design/anchor.md, "Idling").
 //!
 //! Invariant: the node is suspended from before the first write with the line, until a write
 //! without it has succeeded. No other member leads before such a write either. A suspended node
 //! serves only under a permit that the line covers.
+//!
+//! A voter whose anchor fails does not suspend its node, because ending the suspension takes a
+//! write to the anchor.
+//!
+//! If the line `idle` were removed before the successor can claim the offer, a kill of the idle
+//! voter would cost a recovery. If the voter loses its anchor, it cannot remove the line, and stays
+//! suspended. Once its process has stopped, the successor goes on by a claim, or by founding a
+//! cluster from its own copy of the tree.
+//!
+//! If the idle voter is killed with no session open, an instance without data founds a cluster 7 s
+//! after its first read of the record: 3 s of idle wait, about 1 s of margin, 2 s in which any
+//! survivor may go first, and 1 s until its next read.
+//!
+//! A release that does not know the line `idle` ignores it, and drops it when it writes the record.
+//! That is safe, but a kill then costs the longer wait of a recovery, or a rescue.
 
 use std::time::Duration;
 

@@ -1,5 +1,12 @@
 //! The writes of instances that do not renew the record, and the room that a cluster leaves for
 //! them (docs/design/anchor.md, "Invitations").
+//!
+//! A renewal is *overdue* after a time that allows for a missed renewal, the pause and a lost race.
+//! Any process may then write uninvited, as it may once the wait of an idle record has passed. No
+//! invitation would come to a process that reads a copy of the record either.
+//!
+//! The write of a restarted member that the cluster has left behind must not disturb the renewals,
+//! unless that member hears one without a leader, which may need its vote.
 
 use std::time::Duration;
 

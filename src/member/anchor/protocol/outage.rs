@@ -1,5 +1,6 @@
 //! The voters as a stand-in for the anchor: the wait that a voter counts from its last promise, and
-//! the reports on how long an outage or a recovery can last (docs/design/outage.md).
+//! the reports on how long an outage or a recovery can last (docs/design/anchor.md, "Outages of the
+//! anchor").
 
 use std::time::Duration;
 

@@ -1,8 +1,12 @@
 //! The replacement of a cluster whose leader has stopped renewing the record
-//! (docs/design/recovery.md, "The rules").
+//! (docs/design/anchor.md, "Rules of a recovery").
 //!
 //! The mark and the founding obey the wait in the record, whatever the instance's own wait is. An
 //! idle record is replaced in the same way, but without a mark.
+//!
+//! An outage of the anchor is no evidence of the leader's death, so failed reads pause the count
+//! towards a mark. If they restarted it, an anchor that fails now and then would prevent every
+//! recovery. A failed write does restart it.
 
 use std::time::Duration;
 

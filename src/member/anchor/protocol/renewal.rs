@@ -1,8 +1,23 @@
 //! The leader's side of automatic recovery: it renews the record to get permits for its node, and
-//! hands over if it cannot (docs/design/recovery.md, "The rules").
+//! hands over if it cannot (docs/design/anchor.md, "Rules of a recovery").
 //!
 //! A renewal has four steps: a read of the record, a [`PermitRequest`] from the node, a write, and
 //! the return of that request as granted.
+//!
+//! With a cluster wait of 20 s, the usual permit of 10 s covers one renewal at an anchor whose
+//! calls suddenly take 3 s. After two such calls among the last 16, the permit lasts 25 s, which
+//! delays a recovery by 15 s, or by about 30 s while an instance joins. On a single instance, or
+//! with calls under 0.5 s, the delay is a second at most.
+//!
+//! A record that 0.7 or earlier has written lacks the line `commit`, so a leader that reads it
+//! cannot tell whether it is deposed. It still renews the record. But until a quorum has confirmed
+//! its leadership again, it neither lowers the record's wait, nor lists voters, because either
+//! would allow an earlier mark. The same holds for a leader whose zxid is below the record's.
+//! `SetRecovery` consumes a zxid, so that this check catches any leader that has missed a change of
+//! the cluster wait.
+//!
+//! A renewal costs a read and a write of the anchor, and a scan of the leader's sessions for the
+//! longest TTL. It writes nothing to the log.
 
 use std::time::Duration;
 

@@ -1,5 +1,13 @@
 //! The conditions under which a restarted member starts its node (docs/design/anchor.md,
 //! "Restarts").
+//!
+//! The write of a restarted member adds its address, so that members which have all moved find each
+//! other. It also removes a won offer if the member's log reaches the floor, and raises the floor
+//! to the end of that log. Otherwise a winner that restarts before it has demoted its partner would
+//! block both: its win is gone, and the loser would go on ignoring it.
+//!
+//! It would not be enough to make only a sole voter write: an idle voter that has promoted its
+//! successor is one of two.
 
 use super::{OVERDUE, Protocol, READING, blank_record, idling::is_idle_by};
 use crate::{

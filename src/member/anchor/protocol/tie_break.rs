@@ -1,9 +1,12 @@
 //! The record's part in a tie-break: the leader's offer, and the claim of a voter that has lost its
-//! partner (docs/design/tie-break.md, "The rules").
+//! partner (docs/design/anchor.md, "Rules of a tie-break").
 //!
 //! Each offer has at most one winner. A write may contain an existing offer only by copying it from
 //! the record that the write replaces. Every write is a compare-and-set, so such a copy cannot
 //! erase a claim that was made in between.
+//!
+//! If the reply to a claim is lost and the tie then ends, the win stays unused. The leader voids it
+//! by demoting its partner in the ordinary way, makes a new offer, and promotes the partner again.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Outages of the anchor in a cluster with automatic recovery (docs/design/outage.md).
+//! Outages of the anchor in a cluster with automatic recovery (docs/design/anchor.md, "Outages of
+//! the anchor").
 //!
 //! A test plays the node's part in a renewal: it answers `Step::RequestPermit` by passing
 //! `permit_request()` to the protocol, whose permit lasts 10 s.

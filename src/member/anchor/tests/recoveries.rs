@@ -1,4 +1,5 @@
-//! Permits, and the choice of the founder in an automatic recovery (docs/design/recovery.md).
+//! Permits, and the choice of the founder in an automatic recovery (docs/design/anchor.md,
+//! "Automatic recovery").
 //!
 //! The cluster wait is 20 s here, so a permit lasts 10 s, and a mark is due after about 16 s.
 

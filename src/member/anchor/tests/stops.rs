@@ -1,5 +1,5 @@
-//! The stop of the last instance (docs/design/stopping.md), a slow founder, and the positions of
-//! the schedules in the record.
+//! The stop of the last instance (docs/design/anchor.md, "Stops"), a slow founder, and the
+//! positions of the schedules in the record.
 
 use super::*;
 use crate::{

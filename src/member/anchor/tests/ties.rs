@@ -1,4 +1,4 @@
-//! The record's part in a tie-break (docs/design/tie-break.md).
+//! The record's part in a tie-break (docs/design/anchor.md, "Tie-breaks").
 
 use super::*;
 use crate::{

@@ -6,13 +6,17 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{plan::loads, roster::session_of};
-use crate::{base::path::Path, service::Term, sys::task::Notify};
+use crate::{
+    base::{collections::SlabMap, path::Path},
+    service::Term,
+    sys::task::Notify,
+};
 
 /// The terms and loads of all groups in which one service takes part.
 #[derive(Default)]
 pub(in crate::service) struct Groups {
     /// The terms of the running jobs, by the path of the group and the partition.
-    terms: RwLock<BTreeMap<Path, BTreeMap<u32, Term>>>,
+    terms: RwLock<SlabMap<Path, SlabMap<u32, Term>>>,
     loads: Mutex<Loads>,
     loads_changed: Notify,
     /// Held while a planner of this service chooses from the loads and records its new plan.
@@ -23,7 +27,7 @@ pub(in crate::service) struct Groups {
 /// the id of its session, which is the same in all its groups.
 #[derive(Default)]
 struct Loads {
-    by_group: BTreeMap<Path, BTreeMap<u64, usize>>,
+    by_group: SlabMap<Path, BTreeMap<u64, usize>>,
     /// The sum of `by_group` for each session. It has no entries of 0.
     total: BTreeMap<u64, usize>,
     /// Grows with each change of a load.
@@ -58,7 +62,7 @@ impl Groups {
 
     /// Returns the term of the job that runs here for `partition`, if any.
     pub(super) fn term(&self, group: &str, partition: u32) -> Option<Term> {
-        self.terms.read().get(group)?.get(&partition).cloned()
+        self.terms.read().get_by_str(group)?.get(&partition).cloned()
     }
 
     /// Keeps other groups from planning, so that they do not all choose the same idle instance.

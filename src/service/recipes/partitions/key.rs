@@ -9,13 +9,28 @@
 /// count, and expect instances to disagree briefly on the partition of a key that moves.
 ///
 /// The result is the same in every release and on every platform. It is the jump consistent hash of
-/// the key's 64-bit FNV-1a hash, which the manual shows
-/// [for other languages](crate::manual::recipes#the-partition-of-a-key).
+/// the key's 64-bit FNV-1a hash.
 ///
 /// ```
 /// use quorate::service::partition_of;
 /// assert_eq!(partition_of("acme", 32), 15);
 /// assert_eq!(partition_of("acme", 65_536), 35_179);
+/// ```
+///
+/// Programs in other languages can repeat it:
+///
+/// ```python
+/// def partition_of(key: bytes, count: int) -> int:
+///     state = 0xCBF29CE484222325
+///     for byte in key:
+///         state = (state ^ byte) * 0x100000001B3 % 2**64
+///     partition = 0
+///     while True:
+///         state = (state * 2862933555777941757 + 1) % 2**64
+///         jump = int((partition + 1) * (2**31 / ((state >> 33) + 1)))
+///         if jump >= count:
+///             return partition
+///         partition = jump
 /// ```
 #[doc(alias = "shard_of", alias = "partitioner", alias = "consistent_hash")]
 pub fn partition_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
@@ -55,7 +70,7 @@ const JUMP_MULTIPLIER: u64 = 2_862_933_555_777_941_757;
 mod tests {
     use super::*;
 
-    /// The partitions are those that the Python function in docs/recipes.md computes.
+    /// The partitions are those that the Python function above computes.
     #[test]
     fn known_keys_keep_their_partitions() {
         // This is a published test vector of FNV-1a.

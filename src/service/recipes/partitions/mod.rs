@@ -32,9 +32,8 @@ use super::{
 use crate::{
     base::path::Path,
     client::{Completion, Error},
-    service::{
-        Followed, JobOutput, Operation, Service, Term, operating::Part, parse_path, writer::Writer,
-    },
+    service::operating::Part,
+    service::{Followed, JobOutput, Operation, Service, Term, parse_path, writer::Writer},
     sys::task::guarded_bytes,
 };
 

@@ -1,5 +1,22 @@
 //! The claim on one partition, and the task that runs its job (docs/design/recipes.md,
 //! "Partitions").
+//!
+//! When the plan takes the partition away, the task gives the job notice, drops the job, and only
+//! then deletes the claim:
+//!
+//! ```text
+//! old owner                          cluster                        new owner
+//!   | <------------- the new plan ----- | ----- the new plan ---------> |
+//!   |  gives the job notice             | <--------- create the claim - |
+//!   |                                   | -- it exists ---------------> |  waits
+//!   |  the job returns or is dropped    |                               |
+//!   | -- delete the claim ------------> | -- deleted -----------------> |
+//!   |                                   | <--------- create the claim - |  starts the job
+//! ```
+//!
+//! A member watches another's claim only while it waits for it, so the move of a claim wakes only
+//! its old and its new owner. The name of a member's znode contains its session's id, so a member
+//! that loses its session joins again under a new name.
 
 use std::sync::Arc;
 

@@ -34,12 +34,13 @@ pub(super) enum Placement<'a> {
 impl<'a> PartitionPlan<'a> {
     /// Returns `None` if `data` is not a plan. Empty data is a plan without members.
     pub(super) fn parse(data: &'a [u8]) -> Option<Self> {
-        let lines = str::from_utf8(data).ok()?.lines().map(|line| {
+        let mut shares = BTreeMap::new();
+        for line in str::from_utf8(data).ok()?.lines() {
             let mut words = line.split(' ');
             let name = words.next().filter(|name| is_member(name))?;
-            Some((name, words.map(parse_partition).collect::<Option<_>>()?))
-        });
-        lines.collect::<Option<_>>().map(Self)
+            shares.insert(name, words.map(parse_partition).collect::<Option<_>>()?);
+        }
+        Some(Self(shares))
     }
 
     /// Returns whether the plan was made for these members and `count` partitions.

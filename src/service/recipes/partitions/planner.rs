@@ -2,6 +2,12 @@
 //!
 //! Every member runs a planner, but normally only the oldest one writes. A write is guarded by the
 //! plan that it replaces, so two planners that act at once cannot overwrite each other.
+//!
+//! The oldest member may be stuck, so any other member writes the plan after waiting
+//! `TAKEOVER_DELAY` for each member that is older.
+//!
+//! Each member receives every change of the plan, and reads through its whole local copy
+//! afterwards. A remote client receives only the changed lines.
 
 use std::{future::pending, time::Duration};
 

@@ -2,6 +2,30 @@
 //! "Probation").
 //!
 //! Identity and probation affect only the plan. No claim ends because of them.
+//!
+//! An instance keeps the znode `<identity>-instance` while it is in a group, and deletes that znode
+//! when it shuts down cleanly. An instance that finds its own znode when it joins has therefore
+//! failed. So that a failure is eventually forgotten, the znode has a TTL (`PRESENCE_TTL`), and a
+//! running instance rewrites it periodically. A failure is *repeated* if the instance had failed
+//! before, and has not run long enough for a rewrite in between.
+//!
+//! An instance on probation creates the ephemeral znode `<id>-probation` together with its member's
+//! znode. When its time has passed, it writes to that znode that the probation is over. The planner
+//! revises the plan, and deletes the probation's znode in the same transaction.
+//!
+//! The strategy is not told of a member on probation, whose line in the plan is therefore empty,
+//! with two exceptions:
+//!
+//! - After a single failure, the member inherits its predecessor's share as soon as the
+//!   predecessor's session expires. Those partitions have no owner, so no healthy job is
+//!   interrupted.
+//! - If all members are on probation, the strategy gets the newest member of each identity, because
+//!   no job would run otherwise.
+//!
+//! Several running instances may have the same identity. The later ones then find the first one's
+//! `<identity>-instance`, and start on probation without having failed. The oldest member of that
+//! identity sees their probations, and at once writes that they are over. A failed process could
+//! not make that write, so the write proves that the later instances are not its restarts.
 
 use std::{convert::Infallible, str, time::Duration};
 

@@ -1,5 +1,18 @@
 //! The input of an assignment strategy, and the default strategy (docs/design/recipes.md,
 //! "Partitions").
+//!
+//! Where several plans need equally few moves, a member gives up the partitions that it got last.
+//! In a rolling update it thus passes on those that it took over, and keeps its own jobs running.
+//!
+//! An instance's *load* is its number of partitions in all groups, in which it is recognized by its
+//! session. Even in a balanced group, the planner moves an extra partition to another member if
+//! that member's load is at least two below the owner's, and less than three quarters of it. A
+//! partition thus moves from a load of 8 to one of 5, but not to one of 6. A load of 2 against 0
+//! meets both conditions, so no instance stays idle while another has two partitions.
+//!
+//! Two planners cannot keep reacting to each other's moves. A planner sees only the groups of which
+//! it is a member. An instance has the same session in all groups, so the planners of those groups
+//! are at least as old as itself. An older planner therefore never sees the group of a younger one.
 
 use std::cmp::Reverse;
 

@@ -2,6 +2,12 @@
 //!
 //! This file has the stored count of the attempts, the report of one that fails, and its timeout.
 //! `leader/retries.rs` decides when the count is written.
+//!
+//! By default, only attempts without a result count towards the limit while the next due time has
+//! not come. After each failure or timeout, the leader therefore copies the count to
+//! `P/quorate-failed-attempt`, and the difference between the two counts is the number of crashes
+//! in a row. The anchor's record does not have that znode, so in a new, empty tree all earlier
+//! attempts count as crashes.
 
 use std::{str, sync::Arc, time::Duration};
 

@@ -154,7 +154,7 @@ impl Schedule {
     /// zero. It is limited to a year.
     ///
     /// This applies at the first deployment of the schedule, and after the loss of all members if
-    /// the anchor has kept [no position](crate::manual::schedules#without-a-position) for it. An
+    /// the anchor has kept [no position](crate::manual::schedules#a-lost-tree) for it. An
     /// at-least-once schedule then runs the times of that period, as far as
     /// [`max_delay`](Self::max_delay) allows, **even if they have run before**. An at-most-once
     /// schedule reports them as [unknown](super::ScheduleOutcome::Unknown).
@@ -166,6 +166,23 @@ impl Schedule {
     /// // A first deployment before 06:00 UTC makes the run of midnight.
     /// let nightly = Schedule::every(24 * hour).look_back(6 * hour);
     /// ```
+    ///
+    /// # Without a position
+    ///
+    /// A schedule that no instance runs gives up its place in the anchor when another needs it, and
+    /// `Health::warnings` reports schedules without a place. Deleting the anchor's record between
+    /// two clusters loses all positions.
+    ///
+    /// Such a schedule starts anew, without its pause or its overdue times. It reports the times
+    /// between the two clusters as unknown, even any that ran. If it first starts more than
+    /// five minutes<!--=time::RESTART_MAX--> after the new cluster, it counts as a new schedule and
+    /// reports nothing.
+    ///
+    /// To remove a position, delete the schedule's own path with `Service::delete_tree` or `quorate
+    /// rm -r`, even if that path does not exist in the new tree. A path above it is not enough if
+    /// the anchor's record was full, or was last written by 0.8. You need `DELETE` on the nearest
+    /// znode that exists. Like a pause, the deletion reaches the anchor within seconds, or with a
+    /// shutdown.
     pub fn look_back(self, period: Duration) -> Self {
         Self { look_back: period.min(LOOK_BACK_MAX), ..self }
     }

@@ -4,6 +4,8 @@
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
 //! in milliseconds. It stays the same while a clock runs normally, and a change by more than clocks
 //! normally differ is a step.
+//!
+//! Each remote client counts as a clock of its own.
 
 use super::{as_millis, unix_ms};
 use crate::service::Service;

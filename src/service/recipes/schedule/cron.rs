@@ -2,6 +2,11 @@
 //!
 //! The crate croner parses the expressions and searches for their times, and jiff provides the time
 //! zones. A *gap* is the period that the clocks skip when they go forward in spring.
+//!
+//! Daylight saving time is easy to get wrong: one popular cron library skips a night when the
+//! clocks go forward in spring, and returns past times when they go back in autumn. quorate
+//! therefore evaluates cron expressions itself, and does not leave them to applications. The crates
+//! that it uses for that do not appear in the API.
 
 use std::time::SystemTime;
 
@@ -28,8 +33,13 @@ impl Schedule {
     /// expressions.
     ///
     /// If both kinds of day are restricted, a day that matches either is due. `*`, `*/1` and `?`
-    /// are no restriction. The [manual](crate::manual::schedules#cron-expressions) compares this
-    /// with a crontab and a CronJob.
+    /// are no restriction. An expression means the same as in Debian's crontab and a Kubernetes
+    /// CronJob, wherever those two agree. With `MON` as the weekday, they differ in these cases:
+    ///
+    /// | day of the month | here | Debian | Kubernetes |
+    /// |---|---|---|---|
+    /// | `*/2` | Mondays, and all odd days | Mondays that are odd days | as here |
+    /// | `1,*` | every day | as here | Mondays |
     ///
     /// When the clocks change, the minute and the hour decide what happens:
     ///

@@ -5,6 +5,11 @@
 //! different jobs at the same path, one would therefore never run. If their next due times
 //! sometimes coincide, the jobs would take turns as the leader, and each would run only part of the
 //! time.
+//!
+//! A leader sees the times of another candidate only when it tries to hand over, which for a
+//! nightly job may be 32 nights away. Each waiting candidate therefore compares the listed due
+//! times with its own times periodically, at the cost of one local read, and warns if they keep
+//! differing. So does a call that keeps changing the times back as the leader.
 
 use std::{future::pending, time::Duration};
 

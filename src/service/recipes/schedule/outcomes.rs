@@ -4,6 +4,18 @@
 //! The znode of the outcomes also has some flags of the progress, most of them about a change of
 //! the due times, because the formats of the progress's other znodes cannot be extended. The
 //! `runs` that some functions take are the schedule's separate list of recent attempts.
+//!
+//! A skipped time that has had an attempt is `GivenUp`. For that, the leader notes the attempt in a
+//! write before each at-least-once run. The run waits for that write if there is a failure policy,
+//! which must count the attempt anyway, or a `max_delay`, by which the next leader may skip the
+//! time. Otherwise only a pause can skip the time, which is too rare to justify a wait before every
+//! run. This leaves one inexact case: if the leader loses contact with the cluster just as the run
+//! starts, the write is lost. If a pause then skips the time, its outcome is `Paused`, although the
+//! job has started.
+//!
+//! When the progress is set back, it remembers only the latest time that it had reached. For an
+//! at-least-once schedule, any time up to that one may have run early, so it is `Unknown` if it is
+//! skipped afterwards, even by a pause.
 
 mod carrying;
 

@@ -1,5 +1,19 @@
 //! The starts and the ends of the pauses that a schedule has not passed yet
 //! (docs/design/schedules.md, "Pauses").
+//!
+//! The command line's `resume --catch-up` runs the paused times instead of skipping them. It only
+//! deletes `P/quorate-paused`. The czxid in the list then matches no znode, so the leader ignores
+//! all listed pauses, and runs their times.
+//!
+//! Two cases are inexact:
+//!
+//! - The dates that a second pause overwrites are not saved if a quota or an ACL refuses the list.
+//!   Several pauses that no leader has seen then count as one, from the first start to the last
+//!   end.
+//! - If the Raft leader's clock changes between a command and its conversion, the date is off by
+//!   that change. No command can lie in the future, so a leader moves any future date back to the
+//!   present. If the leader's agreed time is too early, this also moves correct dates, and so
+//!   shortens the pauses that the progress has not passed.
 
 use std::{ops::Range, str};
 

@@ -3,6 +3,17 @@
 //!
 //! `survey` takes a position from the tree of a member. This file turns it back into the znodes of
 //! the schedule, so that a leader continues as after any other handover.
+//!
+//! An at-most-once schedule enters an inherited request as `Unknown`, and recognizes one by its
+//! mzxid, which is the czxid of `P/last`.
+//!
+//! An at-least-once schedule trusts an exact position, because its job tolerates repeated runs. If
+//! it did not, each restart would drop its requests, and turn `Paused` and `Missed` into `Unknown`.
+//! After the anchor is set back, it can thus repeat a requested run, or report a time as skipped
+//! that a later cluster has run.
+//!
+//! A request in a position that is in doubt may have started already, so it is entered as `Unknown`
+//! and not created again.
 
 mod coding;
 #[cfg(feature = "tcp")]

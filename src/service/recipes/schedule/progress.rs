@@ -9,6 +9,16 @@
 //! - A *leap* is a jump forward by a minute or more. It may be an outage, or a clock that is ahead.
 //! - The *gap* is the period that the latest leap has passed over.
 //! - A *rewind* sets the progress back, once a leap has turned out to be the work of a wrong clock.
+//!
+//! After a rewind, an at-most-once schedule omits the times that it ran early:
+//!
+//! ```text
+//!         10:00                                  15:00        15:10
+//!   --------|--------------------------------------|------------|-------->
+//!     run     skipped when the clock leapt ahead     run early
+//!               ^
+//!               The progress is set back to here. It later omits 15:00 to 15:10.
+//! ```
 
 mod carrying;
 mod changes;

@@ -1,4 +1,11 @@
 //! The rule for when a handover is worth its writes (docs/design/schedules.md, "Terms and turns").
+//!
+//! The *share* of a host is the number of schedules that it takes part in, divided by the number of
+//! candidates, and rounded up. Each host counts these itself, so the check needs no write.
+//!
+//! A schedule is *heavy* if its last run alone took at least 5 s. To compute their share of those,
+//! waiting candidates must know which schedules are heavy, so the leader says that in the data of
+//! its znode.
 
 use std::time::Duration;
 

@@ -8,6 +8,9 @@
 //! A [`QueueFollower`] matches the pages of a listing with the later events, and so ensures that
 //! the copy misses no place that is ahead of a waiter. A missed permit is harmless, because the
 //! transaction with which a waiter takes its permits counts the existing ones again.
+//!
+//! If every service with a waiter kept its copy current, each release would send an event to all of
+//! them.
 
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 

@@ -298,10 +298,14 @@ fn the_fence_of_a_failed_run_ends_before_its_delay() {
         terms.last().fail("no database");
     }
     fleet.run_for(PROMPT);
-    let touch = crate::base::op::Op::Set { path: "/".parse().unwrap(), data: "".into(), version: None };
+    let touch =
+        crate::base::op::Op::Set { path: "/".parse().unwrap(), data: "".into(), version: None };
     let fenced = crate::base::op::Txn::all([touch]).guard(terms.last().fence());
     let error = fleet.wait(fleet.service(1).txn(fenced)).unwrap_err();
-    assert!(matches!(error.op_cause(), Some(crate::base::op::OpError::GuardFailed { .. })), "{error}");
+    assert!(
+        matches!(error.op_cause(), Some(crate::base::op::OpError::GuardFailed { .. })),
+        "{error}"
+    );
     assert_eq!(terms.len(), 4);
 }
 

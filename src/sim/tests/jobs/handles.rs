@@ -1,6 +1,8 @@
 //! The behavior of guards, candidates and errors of jobs, beyond the rules for all jobs that
 //! the module `table` checks, and the removal of a registration.
 
+use std::iter::zip;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use testkit::log::LogCapture;
@@ -10,6 +12,7 @@ use crate::{
     base::{
         op::{Acl, Grant, List, Principal, Rights},
         path::Path,
+        release::Release,
     },
     client::LeaseState,
     core::request::Consistency,
@@ -424,8 +427,42 @@ fn a_candidate_ends_with_its_service_or_its_host() {
 }
 
 #[test]
-fn a_release_a_resignation_and_a_removal_report_that_they_are_denied() {
+fn a_holder_that_may_not_delete_blocks_no_rival() {
     on_each_client(|fleet| {
+        let parents = ["/lock", "/try", "/write", "/read", "/permits/leases"];
+        for ([own, rival], parent) in zip(rivals(&fleet.service(0), &fleet.service(1)), parents) {
+            let held = fleet.acquire(&own);
+            fleet.grant_only(parent, Rights::READ | Rights::CREATE | Rights::WRITE);
+            assert_eq!(fleet.wait(held.release()), Ok(()));
+            drop(fleet.acquire(&rival));
+        }
+    });
+}
+
+#[test]
+fn an_instance_that_has_lost_all_permissions_leaves_its_queues() {
+    on_each_client(|fleet| {
+        let service = fleet.service(0);
+        let held = fleet.acquire(&service.lock("/lock"));
+        let leader = fleet.join(&service, "");
+        let registration = fleet.wait(service.register("/workers", "")).unwrap();
+        let paths = ["/lock", "/leader", "/workers"];
+        for path in paths {
+            fleet.grant_only(path, Rights::ADMIN);
+        }
+        for released in [held.release(), leader.resign(), registration.remove()] {
+            assert_eq!(fleet.wait(released), Ok(()));
+        }
+        fleet.run_for(SECOND);
+        assert_eq!(paths.map(|path| fleet.count_children(path)), [0; 3]);
+    });
+}
+
+#[test]
+fn a_release_a_resignation_and_a_removal_report_that_the_rules_of_0_9_deny_them() {
+    for is_remote in [false, true] {
+        let builder = Cluster::builder().config(|config| config.release(Release::V0_9));
+        let fleet = &mut Fleet::of(builder.outside(is_remote));
         let service = fleet.service(0);
         let held = fleet.acquire(&service.lock("/lock"));
         let leader = fleet.join(&service, "");
@@ -440,7 +477,7 @@ fn a_release_a_resignation_and_a_removal_report_that_they_are_denied() {
         }
         let denied = fleet.wait(registration.remove()).unwrap_err();
         assert!(denied.to_string().contains("permission denied"), "{denied}");
-    });
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A job that must move while the job of a lock runs within it (docs/jobs.md, "Locks within jobs").
+//! A job that must move while the job of a lock runs within it (see `Service::with_lock`).
 //!
 //! In `Pair::each`, the notice begins 0.5 s after the job has started, and the expected times count
 //! from then. A payment that is `charged` but not `recorded` was cut off halfway.

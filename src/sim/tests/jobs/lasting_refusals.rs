@@ -19,6 +19,7 @@ use crate::{
     base::{
         config::Limits,
         op::{Filter, Identities, Op, Quota, Rights, Txn},
+        release::Release,
     },
     client::{Completion, LeaseState, Session, Watcher},
     service::{Followed, Schedule},
@@ -527,10 +528,17 @@ fn an_update_of_a_registration_that_is_being_refused_gets_the_error() {
     });
 }
 
-/// The znode is deleted once the cause, an ACL that denies the deletion, is gone.
+/// The znode is deleted once the cause, an ACL that denies the deletion, is gone. Only the rules of
+/// 0.9 let an ACL do that.
 #[test]
 fn a_dropped_registration_whose_deletion_is_denied_warns_and_goes_with_the_cause() {
-    super::hidden::on_each_host(|fleet, service, log| {
+    for is_remote in [false, true] {
+        let builder = Cluster::builder().nodes(1).config(|config| config.release(Release::V0_9));
+        let fleet = &mut Fleet::of(builder);
+        let host = if is_remote { add_remote_client(fleet) } else { 0 };
+        let service = fleet.service(host);
+        let log = LogCapture::default();
+        service.client().shared().set_logger(log.logger());
         let here = fleet.wait(service.register("/instances", "here")).unwrap();
         let admin = fleet.client(0).with_identities(Identities::superuser());
         fleet.wait(admin.set_acl(&path("/instances"), everyone(Rights::READ), None)).unwrap();
@@ -541,7 +549,7 @@ fn a_dropped_registration_whose_deletion_is_denied_warns_and_goes_with_the_cause
         // The deletion is tried again every 30 s.
         fleet.run_for(31 * SECOND);
         assert_eq!(children(fleet, "/instances"), 0);
-    });
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The znodes that a lock creates for its path, and leaves behind (docs/sharing.md).
+//! The znodes that a lock creates for its path, and leaves behind (see `Service::lock`).
 //!
 //! A lock creates the missing ancestors of its claim as containers. Each goes a grace period after
 //! its last child.

@@ -1,4 +1,4 @@
-//! What an operator sees of jobs, and does to them (docs/on-call.md).
+//! What an operator sees of jobs, and does to them (cli/docs/jobs.md).
 //!
 //! This covers evictions, drains, the report of a session, and the log. A job is *promised* its
 //! term until a deadline, and two instances overlap if both have a promise for the same job.

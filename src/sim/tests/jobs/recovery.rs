@@ -6,6 +6,7 @@ use std::{future::ready, sync::atomic::Ordering};
 use testkit::log::LogCapture;
 
 use super::*;
+use crate::base::{config::ConfigBuilder, release::Release};
 use crate::{
     base::{
         config::Limits,
@@ -164,7 +165,9 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
 #[test]
 #[ignore = "slow"]
 fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
-    let mut fleet = Fleet::of(Cluster::builder());
+    // Under later rules, a session may always delete its claim.
+    let old_rules = |config: ConfigBuilder| config.release(Release::V0_9);
+    let mut fleet = Fleet::of(Cluster::builder().config(old_rules));
     let log = capture_log(&fleet);
     fleet.wait(fleet.service(0).put("/app", "")).unwrap();
     let rights = Rights::READ | Rights::WRITE | Rights::CREATE;

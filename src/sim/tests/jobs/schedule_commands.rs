@@ -1,4 +1,4 @@
-//! An operator's commands to a schedule (docs/on-call.md).
+//! An operator's commands to a schedule (docs/schedules.md).
 //!
 //! The commands are znodes below `/job`, which these tests write directly. An empty
 //! `quorate-paused` pauses the schedule. Writing `RESUME` to it skips the times of the pause, and

@@ -120,7 +120,9 @@ fn a_probation_lasts_two_ttls_and_four_after_a_repeated_failure() {
     for ttls in [0, 2, 4] {
         let sick = Service::with_ttl(fleet.client(0), ttl);
         let call = join(&mut fleet, &sick, Partitioning::new(2).identity("sick"), true);
-        fleet.expect(about(ttls * ttl), || share(&sick) == 1);
+        // The joining before the probation and the handover after it each take several writes.
+        let probation = ttls * ttl;
+        fleet.expect(probation..=probation + 2 * PROMPT, || share(&sick) == 1);
         let own = (0..2).find_map(|partition| sick.partition_term("/group", partition));
         own.unwrap().fail("no database");
         fleet.until(|| call.is_finished() && share(&healthy) == 2);

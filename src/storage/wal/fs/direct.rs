@@ -1,6 +1,14 @@
 //! Writes that bypass the page cache (docs/design/storage.md, "Direct I/O").
 //!
 //! Each write covers whole blocks, and uses a block-aligned buffer.
+//!
+//! Segments are read only at startup and by scrubbing, so the page cache would only cost time and
+//! memory. A batch may start and end at any sector. In the first block, the sectors before the
+//! batch are written again with the same content, as a writeback of the page cache would do. A
+//! crash leaves those acknowledged sectors intact, whether they were rewritten or not. The last
+//! block is padded with zeros. In a recycled file, those zeros overwrite stale sectors. That is
+//! harmless, because both count as unwritten (storage rule S4). If the file system rejects a direct
+//! write, the file uses buffered I/O from then on.
 
 use std::{fs::File, io};
 
@@ -86,5 +94,6 @@ fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
 
 /// A write size that disks handle without a read-modify-write cycle.
 const BLOCK: usize = 4096;
-/// The maximum data per write call, which bounds the buffer size.
-const PIECE_BYTES: usize = 256 << 10;
+/// The maximum data per write call, which bounds the buffer size. Each call waits for the device,
+/// so a batch with one value of the default maximum size takes only one.
+const PIECE_BYTES: usize = 1_088 << 10;

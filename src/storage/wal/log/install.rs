@@ -2,6 +2,10 @@
 //!
 //! Invariant: renaming the manifest is the commit point for a new snapshot or a new first segment.
 //! The files that they replace are removed only afterwards.
+//!
+//! A snapshot from the leader replaces the whole log. For that, the log starts a new segment
+//! without entries. It then writes a manifest that lists the new snapshot, and has the new segment
+//! as its first, which drops all older segments. One rename commits both changes.
 
 use crate::{
     core::node::{SnapshotWrite, Write},
@@ -230,7 +234,7 @@ impl Wal {
             self.segments.pop_front();
             let name = segment_name(segment.sequence);
             // A segment is kept if it has a suitable size, and there are not enough spares yet.
-            let is_reusable = self.sizing().wants_spare(segment.length, self.spares.len());
+            let is_reusable = self.sizing().wants_spare(segment.length, &self.spares);
             let spare = self.spare_name();
             let from = self.dir.join(&name);
             let to = self.dir.join(&spare);

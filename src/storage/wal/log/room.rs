@@ -5,6 +5,8 @@
 //! that is being written: that snapshot can only be skipped, and a retry of it fails with an I/O
 //! error.
 
+use std::mem;
+
 use crate::{
     core::node::{SnapshotWrite, Write},
     storage::wal::{Chore, WalError, log::Wal, sizing::Sizing},
@@ -97,10 +99,34 @@ impl Wal {
         true
     }
 
-    /// Refreshes the free space, and returns the task to retry after a transient error, if any.
+    /// Refreshes the free space, and returns the task to retry after a transient error, or one
+    /// that removes surplus spares. The calls are the log's only measure of time.
     pub(crate) fn resume_chores(&mut self) -> Option<Chore> {
         self.refresh_free_bytes();
-        if std::mem::take(&mut self.chores_paused) { self.chore() } else { None }
+        let has_dropped = self.drop_surplus_spares();
+        if mem::take(&mut self.chores_paused) || has_dropped { self.chore() } else { None }
+    }
+
+    /// Drops the spares that the log no longer needs, because it has become quiet or the disk is
+    /// filling up. Returns whether there were any.
+    fn drop_surplus_spares(&mut self) -> bool {
+        if self.busy_checks_left == 0 {
+            return false;
+        }
+        self.busy_checks_left -= 1;
+        let sizing = self.sizing();
+        let count = self.spares.len();
+        for spare in mem::take(&mut self.spares) {
+            // The first is the one that `chore` would otherwise prepare. A spare with the name of a
+            // segment belongs to an interrupted write, and the manifest may list it.
+            let is_needed = self.spares.is_empty() || self.interrupted.is_some();
+            if is_needed || sizing.wants_spare(spare.length, &self.spares) {
+                self.spares.push(spare);
+            } else {
+                self.garbage.push(spare.name);
+            }
+        }
+        self.spares.len() < count
     }
 
     /// Refreshes the cached amount of free disk space.
@@ -161,7 +187,17 @@ impl Wal {
     }
 
     pub(super) fn sizing(&self) -> Sizing {
-        Sizing::new(&self.options, &self.manifest, self.segments.iter(), self.usual_batch_bytes)
+        let sizing = Sizing::new(
+            &self.options,
+            &self.manifest,
+            self.segments.iter(),
+            self.usual_batch_bytes,
+        );
+        if self.busy_checks_left > 0 {
+            sizing.when_busy(&self.options, self.free_bytes)
+        } else {
+            sizing
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     file::{Inode, SECTOR},
 };
 use crate::{
-    base::collections::{self, CollectOrdered},
+    base::collections::{self, CollectOrdered, SlabMap},
     sys::platform::file::NO_DESCRIPTORS,
 };
 
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryDisk {
     /// The files by inode number. Numbers are never reused.
-    pub(super) inodes: BTreeMap<u64, Inode>,
+    pub(super) inodes: SlabMap<u64, Inode>,
     /// The number of the most recently created file.
     pub(super) last_inode: u64,
     /// The directory entries that a process sees: the inode number of each path.

@@ -5,12 +5,9 @@
 //! is *dirty* while it has an undo record, and *lost* if a failed sync has dropped that record
 //! without writing the sector to the device.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use crate::base::collections::CollectOrdered;
+use crate::base::collections::{CollectOrdered, SlabMap, SlabSet};
 
 /// The inode of a simulated file.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +20,7 @@ pub(super) struct Inode {
     /// The undo records of unsynced writes, oldest first.
     pub(super) undo: Vec<Undo>,
     /// The durable contents of sectors whose cached contents will never be written back.
-    pub(super) lost: BTreeMap<u64, Vec<u8>>,
+    pub(super) lost: SlabMap<u64, Vec<u8>>,
 }
 
 /// The previous contents of the sectors that a write changed.
@@ -140,7 +137,7 @@ impl Inode {
     /// unsynced length, whether it has reached the device.
     pub(super) fn crash(&mut self, survives: &mut impl FnMut() -> bool) {
         // The sectors for which a write has survived. Writes are visited from the newest.
-        let mut kept = BTreeSet::new();
+        let mut kept = SlabSet::new();
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             for (sector, before) in undo.sectors() {
                 // If a later write to this sector survived, do not undo an earlier one.

@@ -57,26 +57,64 @@ fn a_segment_that_disappears_before_the_replay_is_an_error() {
     assert!(restored.backlog.unwrap().read(&mut drop).is_err());
 }
 
-#[test]
-fn a_small_state_keeps_few_small_segments_after_a_long_log() {
-    let fs = MemoryFs::new();
-    let (mut wal, _) =
-        Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), Default::default()).unwrap();
-    // 40 MiB of entries, in segments of the default size.
-    for index in 1..=320 {
+fn open_default(fs: &MemoryFs) -> Wal {
+    Wal::open_on(Arc::new(fs.clone()), dir(), cluster(), node(1), Default::default()).unwrap().0
+}
+
+/// Appends 40 MiB of entries and compacts them. Returns the number of segments that were created.
+fn fill_and_compact(wal: &mut Wal) -> usize {
+    let last = wal.status().synced_index + 320;
+    let mut created = 0;
+    for index in last - 319..=last {
         let entries = vec![entry(index, 1, &vec![7; 128 << 10])];
         wal.persist(&Write { entries, ..Write::default() }).unwrap();
-        run_chores(&mut wal);
+        created += usize::from(wal.status().spares == 0);
+        run_chores(wal);
     }
-    wal.persist(&Write {
-        compact_to: Some(320),
-        ..installed(At { index: 320, term: 1 }, b"state", Log::Kept)
-    })
-    .unwrap();
-    run_chores(&mut wal);
+    let snapshot = installed(At { index: last, term: 1 }, b"state", Log::Kept);
+    wal.persist(&Write { compact_to: Some(last), ..snapshot }).unwrap();
+    run_chores(wal);
+    created
+}
+
+/// Makes the periodic checks of `seconds` seconds.
+fn wait(wal: &mut Wal, seconds: usize) {
+    for _ in 0..seconds {
+        if let Some(chore) = wal.scrub() {
+            wal.chore_done(chore.run()).unwrap();
+        }
+        run_chores(wal);
+    }
+}
+
+fn stored_mib(fs: &MemoryFs) -> u64 {
     let length = |name: String| fs.open_read(&dir().join(name)).unwrap().len().unwrap();
-    let bytes: u64 = fs.list(dir()).unwrap().into_iter().map(length).sum();
-    // The snapshot covers all entries, so only the active segment and two spares of 4 MiB each may
-    // remain. The last MiB allows for the small files.
-    assert!(bytes < 13 << 20, "{bytes} bytes");
+    fs.list(dir()).unwrap().into_iter().map(length).sum::<u64>() >> 20
+}
+
+#[test]
+fn a_busy_log_reuses_its_segments_and_a_quiet_one_keeps_few() {
+    let fs = MemoryFs::new();
+    let mut wal = open_default(&fs);
+    assert!(fill_and_compact(&mut wal) >= 10);
+    wait(&mut wal, 5);
+    assert!(fill_and_compact(&mut wal) <= 1);
+    wait(&mut wal, 10);
+    // All entries are compacted, so only the active segment and two spares of 4 MiB may remain.
+    assert!(stored_mib(&fs) <= 12, "{} MiB", stored_mib(&fs));
+}
+
+#[test]
+fn a_busy_log_gives_up_its_spares_when_the_disk_fills() {
+    let fs = MemoryFs::new();
+    fs.set_capacity(1 << 30);
+    let mut wal = open_default(&fs);
+    fill_and_compact(&mut wal);
+    let stored = stored_mib(&fs);
+    assert!(stored >= 36, "{stored} MiB");
+    fs.set_capacity((stored + 1) << 20);
+    // A host runs no other task while it writes nothing, so the check itself returns the removal.
+    let removal = wal.resume_chores().unwrap();
+    wal.chore_done(removal.run()).unwrap();
+    assert_eq!((stored_mib(&fs), wal.status().no_space), (12, false));
 }

@@ -2,6 +2,10 @@
 //!
 //! The items of the same name in `unix/file.rs` document what each must do. Another program, such
 //! as a virus scanner, may have a file open for a moment, so operations on paths are retried.
+//!
+//! The log reads and writes the watermark through the handle that holds the file lock, because
+//! Windows denies that to any other handle. Opening a store waits up to 2 s for Windows to release
+//! the file lock of a process that has ended.
 
 use std::{
     fs::{self, File, OpenOptions},

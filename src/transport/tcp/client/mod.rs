@@ -73,6 +73,32 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Failover
+    ///
+    /// The client moves at once if the connection breaks. It leaves a silent member after about 0.8
+    /// s if requests wait and all can be resent. Otherwise it leaves within
+    /// 6 s<!--=connection::PROBE_INTERVAL+link::SILENCE_MAX-->, or within
+    /// 13 s<!--=UNUSED_PROBE_INTERVAL+link::SILENCE_MAX--> if it is unused, and at the latest when
+    /// about half of a session's TTL remains. Choose a TTL of over twice the time that a move
+    /// takes.
+    ///
+    /// Reads are resent, as are a session's writes. A write through `Client` has no session, so it
+    /// fails in a move, and may or may not have been applied. If no member responds for
+    /// 10 s<!--=link::request_timeout-->, requests fail, and `Client::status` lists each address
+    /// with its error. The client skips members whose release is too old. If all are, calls fail
+    /// with `SubmitError::MemberTooOld` without waiting for their timeout.
+    ///
+    /// # Staying in one cluster
+    ///
+    /// The client follows its cluster through a restore or a rescue, but loses its sessions and
+    /// watches. Restart the client if the cluster was bootstrapped again without a backup, because
+    /// the new cluster does not descend from the remembered one. Nor does a second restore of a
+    /// backup descend from the first.
+    ///
+    /// If the members' data directories are replaced with older copies, the client can often detect
+    /// that the cluster has lost writes. It then ends its sessions and watches with `RolledBack`.
+    /// Such a cluster may repeat fencing tokens and ids.
     #[doc(alias("connectString", "endpoints", "newClient"))]
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
         let addresses = addresses.into_iter().map(|address| address.to_string()).collect();
@@ -110,7 +136,7 @@ impl Connect {
     }
 
     /// Authenticates as a user of ZooKeeper's `digest` ACL scheme. The user name and password are
-    /// sent to the members as they are, so use TLS as well.
+    /// sent to the members, so encrypt the connection with a secret or with TLS.
     #[doc(alias("digest", "login"))]
     #[must_use]
     pub fn user(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {

@@ -150,7 +150,7 @@ fn a_release_during_a_long_partition_times_out_and_leaves_no_znode() {
 }
 
 #[test]
-fn an_acl_that_denies_a_lock_or_its_release_fails_the_call() {
+fn an_acl_denies_a_lock_but_not_its_release() {
     let mut cluster = Cluster::ready();
     cluster.put("/lock", "");
     let holder = cluster.node(1).lock("/lock").unwrap();
@@ -160,7 +160,8 @@ fn an_acl_that_denies_a_lock_or_its_release_fails_the_call() {
     assert!(is_denied(&cluster.failure(refused)));
     assert!(cluster.log.text().contains("a call has failed, and is not repeated"));
     cluster.node(1).release(holder);
-    assert!(is_denied(&cluster.failure(holder)));
+    assert_eq!(cluster.event(holder), Event::Released { call: holder });
+    assert_eq!(cluster.children("/lock"), 0);
 }
 
 #[test]

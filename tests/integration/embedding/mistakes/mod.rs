@@ -1,6 +1,6 @@
 //! The mistakes that an application's loop can make, in virtual time where possible.
 //!
-//! Each test makes one of the mistakes in docs/embedding.md, "Mistakes". It names the row in a doc
+//! Each test makes one of the mistakes in the documentation of `Mistake`. It names the row in a doc
 //! comment that starts with `Mistake:`, which the test in this file compares with the table.
 //! `Nodes` is a correct loop around bare nodes, and `Hosts` one around hosts. Both take the number
 //! of members, and identify a member by its index, which is its id minus one.
@@ -20,8 +20,7 @@ use quorate::{Bytes, ClusterId, Config, NodeId, options::ConfigBuilder};
 
 #[test]
 fn the_tests_commit_exactly_the_mistakes_of_the_manual() {
-    let (_, table) =
-        include_str!("../../../../docs/embedding.md").split_once("## Mistakes").unwrap();
+    let table = include_str!("../../../../src/core/node/reporting/mistakes.md");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
     // The first row is the header of the table.
     let documented: BTreeSet<&str> = rows.skip(1).collect();

@@ -104,6 +104,8 @@ fn damaged_messages_between_valid_ones_are_no_mistake() {
 fn a_few_damaged_messages_from_a_silent_member_are_no_mistake() {
     let mut nodes = Nodes::ready(3);
     nodes.route = |_| None;
+    // A valid message that is still on its way would end the series.
+    nodes.run(2);
     // The fifth rejection in a row counts as a mistake.
     for _ in 0..4 {
         nodes.node(0).step(id(1), "noise".into()).unwrap_err();

@@ -193,7 +193,7 @@ fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
 
 #[test]
 fn a_missing_permission_ends_the_call() {
-    for (znode, right) in [("/ingest/plan", Rights::READ), ("/ingest/owners", Rights::DELETE)] {
+    for (znode, right) in [("/ingest/plan", Rights::READ), ("/ingest/owners", Rights::CREATE)] {
         let mut sim = Sim::new(Access::Member);
         let (service, starts) = (sim.service(sim.local), Log::new());
         let first = join(&mut sim, &service, "a", &starts);

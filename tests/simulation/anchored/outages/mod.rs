@@ -1,4 +1,4 @@
-//! Deployments whose anchor is away or slow (docs/design/outage.md, "Tests").
+//! Deployments whose anchor is away or slow (docs/design/anchor.md, "Tests").
 //!
 //! This file has the kinds of outage. `events.rs` has the ordinary events with their bounds,
 //! `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.

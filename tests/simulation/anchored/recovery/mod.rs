@@ -1,4 +1,4 @@
-//! Deployments with `recover_after`, which never get a rescue (docs/design/recovery.md, "Tests").
+//! Deployments with `recover_after`, which never get a rescue (docs/design/anchor.md, "Tests").
 //!
 //! `events.rs` has the ordinary events, each with the time in which work must resume. `traps.rs`
 //! has the sequences that break a guarantee if one rule is missing.
@@ -211,6 +211,6 @@ const TRAPS: &[Script] = scripts! {
 };
 /// The sizes of the clusters on which each event is played.
 const REPLICAS: [usize; 4] = [1, 2, 3, 5];
-/// The time in which work resumes after any kill, which docs/design/recovery.md promises for a
-/// `recover_after` of 20 s.
+/// The time in which work resumes after any kill, with a `recover_after` of 20 s
+/// (docs/design/anchor.md, "The time of a recovery").
 pub(super) const BOUND: Duration = seconds(30);

@@ -6,6 +6,12 @@
 //! A *calendar* is the second of each minute at which the schedules are due. At first that is 30,
 //! so the due times are 30, 90, 150 and so on. Each new pod has an empty disk, so its cluster
 //! starts with an empty tree.
+//!
+//! `pairs` plays every ordered pair of the events in a schedule's life, such as a pause, a change
+//! of the due times and a recovery without the tree.
+//!
+//! The runs, and the outcomes that `on_loss` reports, must equal those that a model predicts from
+//! the rules in the manual.
 
 mod lost_trees;
 mod model;

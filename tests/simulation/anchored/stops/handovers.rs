@@ -1,5 +1,5 @@
 //! Faults between the arrival of an idle voter's successor and the handover to it
-//! (docs/design/stopping.md, "Idling").
+//! (docs/design/anchor.md, "Idling").
 
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{

@@ -1,5 +1,5 @@
-//! Stops and recoveries that must lose neither the tree nor a scheduled run
-//! (docs/design/stopping.md, "Tests").
+//! Stops and recoveries that must lose neither the tree nor a scheduled run (docs/design/anchor.md,
+//! "Tests").
 //!
 //! `scripts.rs`, `handovers.rs`, `workers.rs` and `old_positions.rs` have a script for each rule.
 //! `phases.rs` ends the process of the only survivor in each phase of a recovery and of a
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
-        // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
+        // The table of seeds in docs/design/anchor.md, "Tests", depends on these counts.
         assert_eq!([scripts::cases().len(), phases::cases().len()], [80, 96]);
     }
 }

@@ -1,5 +1,5 @@
 //! A remote client beside the last instance while that waits for a successor
-//! (docs/design/stopping.md, "Idling").
+//! (docs/design/anchor.md, "Idling").
 
 use std::time::Duration;
 

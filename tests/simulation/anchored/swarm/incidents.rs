@@ -1,4 +1,4 @@
-//! The events for which the manual gives a bound on time (docs/failures.md). Each begins with a
+//! The events for which the manual gives a bound on time (docs/anchors.md). Each begins with a
 //! healthy cluster of any [`Setup`].
 //!
 //! The manual's figures are for a fast anchor, network and disk. Each bound here adds the calls and

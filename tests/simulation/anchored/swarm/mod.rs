@@ -2,6 +2,15 @@
 //!
 //! A seed draws a [`Setup`], and then plays incidents (`incidents.rs`) and storms (`storm.rs`) in
 //! turn. A storm has a bound only for the time after its end.
+//!
+//! An incident is one event of the manual's table, and must keep the bound on time that the manual
+//! gives for it. A storm keeps only the protocol's assumptions. Afterwards, the cluster must become
+//! healthy in time, and may need an operator only if it has lost a store or its record, and has no
+//! `recover_after` in force.
+//!
+//! A setup has one to six instances, perhaps with a remote client, and any of the options of an
+//! anchor. A storm mixes kills, freezes, stops, restarts, partitions, slow, full and hung disks, a
+//! slow or failing anchor, changed options, deletions and rollbacks of the record, and rescues.
 
 mod incidents;
 mod storm;

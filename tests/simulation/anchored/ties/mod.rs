@@ -1,8 +1,13 @@
-//! Deployments that lose one of two voters (docs/design/tie-break.md, "Tests").
+//! Deployments that lose one of two voters (docs/design/anchor.md, "Tests").
 //!
 //! This file has the kinds of loss, and the check of a survivor. `scripts.rs` has the directed
 //! sequences, `steps.rs` tries each loss at each step of a change, and `model.rs` tests the rules
 //! of consensus alone. In all of them, `recovers` is whether the pods have `recover_after`.
+//!
+//! Each kind of loss strikes each voter at each step of an offer, a claim, a promotion and a
+//! shutdown. Outside the windows of exposure, the remaining voter must commit within 3 s, and keep
+//! a lock that it took before the loss. Each rule has a mutant, except the promotion's
+//! confirmation, without which a window would only be longer.
 
 mod model;
 mod scripts;
@@ -225,7 +230,7 @@ impl Deployment {
     }
 }
 
-/// The time within which the survivor must commit again (docs/design/tie-break.md, "Tests").
+/// The time within which the survivor must commit again (docs/design/anchor.md, "Tests").
 pub(super) const BOUND: Duration = seconds(3);
 /// The size of writes that use up the reserved space of a log within a few seconds.
 pub(super) const LARGE_WRITE_BYTES: usize = 200_000;

@@ -1,4 +1,4 @@
-//! The rules of `consensus/tie_break.rs` under random faults, without nodes and without time.
+//! The rules of `core/consensus/tie_break.rs` under random faults, without nodes and without time.
 //!
 //! Any process may claim its offer at any moment, also while its partner is healthy. Claims and
 //! their replies are late, leaders read stale offers, the record is deleted, and the voters change

@@ -1,5 +1,5 @@
-//! Each kind of loss on each voter, at each step of each change (docs/design/tie-break.md,
-//! "Windows of exposure").
+//! Each kind of loss on each voter, at each step of each change (docs/design/anchor.md, "Windows of
+//! exposure").
 //!
 //! A change is first played without a loss. That gives its steps, and the times at which a loss
 //! leaves a tie that cannot be broken, which must be as short as the design says. The simulator is

@@ -8,6 +8,10 @@
 //! there must have been no election, the calls must have stayed within their bounds, each evicted
 //! job must have a successor, and the other jobs must not have been interrupted, except as
 //! `check_job` allows.
+//!
+//! The members have the default limits, and the links 10 or 100 Mbit/s. The offender uses a local
+//! client, a remote client, a worker or the ZooKeeper port. Meanwhile, each machine runs jobs with
+//! the default TTL, and in about half of the seeds also jobs with a fast takeover.
 
 mod bystander;
 mod jobs;

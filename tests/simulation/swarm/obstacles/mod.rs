@@ -7,6 +7,9 @@
 //! jobs start again, and then the quota and the drains are lifted. The `Observer` requires that an
 //! idle job is explained in time, and that all jobs work steadily after each episode. Long round
 //! trips stay for the whole run.
+//!
+//! A job that is already running needs no room in the quota, so the run makes jobs start again:
+//! services restart, processes crash, instances are drained, jobs fail and the Raft leader moves.
 
 mod application;
 mod observer;

@@ -2,6 +2,9 @@
 //!
 //! `Health` derives from these conditions which clients are excused from making progress. A machine
 //! is judged by the faults that were injected, and not by what its member reports.
+//!
+//! The loss, reordering and delay of messages affect all links, and so make all machines faulty.
+//! Duplicated messages, drifting clocks and jumps of the wall clock make no machine faulty.
 
 use super::bounds::Failure;
 use crate::{

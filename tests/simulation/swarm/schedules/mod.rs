@@ -8,6 +8,19 @@
 //! second. A run causes `EVENTS` random events, and then waits until all due times are accounted
 //! for. A `Ledger` for each schedule compares what the jobs have done with each version of its
 //! progress.
+//!
+//! Half of the seeds have jumps of the wall clocks, and half have restores from a backup. To cover
+//! the loss of the whole tree, each seed also plays one random run of the simulation of stopping
+//! instances.
+//!
+//! - The outcome of a due time never changes, unless a jump of a clock or a restore moves the
+//!   progress back, which makes later times due again.
+//! - The outcome is true: the job has returned for a time that is done, and has not started for a
+//!   time that is missed or paused.
+//! - No job starts for a time that already has an outcome. No requested run, and no time of the
+//!   at-most-once schedule, starts twice.
+//! - At the end, all due times and requested runs have outcomes. The schedule's callback `on_loss`
+//!   was called for each outcome other than *done*, and for nothing else.
 
 mod application;
 mod ledger;

@@ -25,6 +25,9 @@
 //! - `service results`: A call fails only with its own refusal or a transient error.
 //! - `answers`: At the end, every call has a result, and all followers and registrations are up to
 //!   date.
+//!
+//! If one step of the simulation applies more changes than a member keeps for watches, the model
+//! misses some. The run then counts as an undecided history.
 
 mod calls;
 mod followers;

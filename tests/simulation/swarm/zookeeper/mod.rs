@@ -3,6 +3,20 @@
 //! It speaks ZooKeeper's wire protocol to the members' ports. This file itself checks that the
 //! zxids of the responses never go back, also across connections. In requests, a version of -1
 //! matches any.
+//!
+//! Some checks of the other clients do not apply:
+//!
+//! - Watches may have gaps. A ZooKeeper watch fires once, and the protocol allows the client to
+//!   miss changes until it sets the next watch. The tests of `src/zookeeper` cover the watches that
+//!   a client sets again on a new connection.
+//! - The deadlines of leases are not checked. A server answers a ping before the cluster has
+//!   renewed the session, so the answer promises the client no deadline. The cluster expires these
+//!   sessions with the same code as all others, which the other clients check.
+//! - Transactions, ACLs, quotas, TTLs and moves of sessions are not checked. The port translates
+//!   these features into the commands that the other clients use and check. `tests/interop`
+//!   compares the translation with ZooKeeper.
+//! - Progress is not checked. The client's own library, and not this crate, decides when to change
+//!   servers. The simulated client does so at random.
 
 mod appends;
 pub(super) mod crowd;

@@ -5,6 +5,11 @@
 //! root's data or ACL is written. If both kinds of change are in flight, it logs a wrong digest for
 //! the later one. The following digests are off by the same amount, until nothing is in flight. The
 //! digests in snapshots are right.
+//!
+//! A bug in ZooKeeper can make intact files fail the comparison of digests: after concurrent
+//! changes of the root, the logged digests can be off by a constant amount. The import allows such
+//! an offset. A new offset would excuse any difference, so the import accepts one only where the
+//! bug can have occurred.
 
 use super::super::{
     digest::Digest,

@@ -2,7 +2,12 @@
 
 use std::{collections::HashMap, fs, path::Path, thread};
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
+use rustix::{
+    io::Errno,
+    process::{
+        Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, waitid, waitpid,
+    },
+};
 
 use super::POLL_INTERVAL;
 
@@ -20,7 +25,14 @@ impl Descendants {
         // The `/proc` of another PID namespace has other ids for the same processes.
         let own = fs::read_link("/proc/self").ok()?;
         let is_supported = own == Path::new(&std::process::id().to_string()) && adopt_orphans();
-        is_supported.then(|| Self { unrelated: children().remove(&getpid()).unwrap_or_default() })
+        if !is_supported {
+            return None;
+        }
+        // Most processes have no child yet, and need not read the state of all others.
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let is_childless = matches!(waitid(WaitId::All, peek), Err(Errno::CHILD));
+        let unrelated = if is_childless { None } else { children().remove(&getpid()) };
+        Some(Self { unrelated: unrelated.unwrap_or_default() })
     }
 
     /// Lists the descendants, with parents before their children. Zombies are included.

@@ -31,7 +31,6 @@ use std::{
     path::PathBuf,
     process::{Child, Command, ExitStatus},
     sync::Once,
-    thread,
     time::Duration,
 };
 
@@ -126,7 +125,7 @@ impl Job {
             for signal in signals.take() {
                 let _ = self.channel.send(Message::Signal(signal));
             }
-            thread::sleep(POLL_INTERVAL);
+            signals.handlers.pause();
         }
     }
 

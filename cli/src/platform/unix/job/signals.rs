@@ -1,14 +1,16 @@
 //! The signals that the holder forwards to its job.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read as _},
+    os::unix::net::UnixStream,
     process::{self, Command, Stdio},
-    sync::Arc,
+    thread,
 };
 
-use rustix::process::Signal;
+use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
 
-use super::{suspension::Suspension, terminal};
+use super::{POLL_INTERVAL, suspension::Suspension, terminal};
 use crate::console;
 
 /// The handlers of the forwarded signals. They prevent the default action, which ends the process.
@@ -16,11 +18,13 @@ pub(super) struct Handlers {
     signals: signal_hook::iterator::Signals,
     /// The signals that were ignored when the process started, and have no handler.
     ignored: Vec<Signal>,
+    /// Receives a byte for each SIGCHLD.
+    child_events: UnixStream,
 }
 
 /// The signals of the holder.
 pub(crate) struct Signals {
-    handlers: Handlers,
+    pub(super) handlers: Handlers,
     /// The thread that handles Ctrl-Z and the other signals for job control.
     pub(super) suspension: Suspension,
     /// Whether SIGHUP means that the terminal was closed. Otherwise it asks the user's command to
@@ -34,16 +38,31 @@ pub(crate) struct Signals {
 
 impl Handlers {
     pub(super) fn install() -> io::Result<Self> {
-        // This handler does nothing. Without it, SIGCHLD may be inherited as ignored, and the
-        // kernel then discards the exit status of a child.
-        signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default())?;
+        // Without a handler, SIGCHLD may also be inherited as ignored, and the kernel then discards
+        // the exit status of a child.
+        let (child_events, writer) = UnixStream::pair()?;
+        child_events.set_read_timeout(Some(POLL_INTERVAL))?;
+        signal_hook::low_level::pipe::register(Signal::CHILD.as_raw(), writer)?;
         // A signal that is ignored, as under `nohup`, gets no handler. `exec` resets a handled
         // signal to its default action, so the job would no longer ignore it.
         let ignored = ignored_by_proc().unwrap_or_else(ignored_by_shell);
         let forwarded = FORWARDED.into_iter().map(|(signal, _)| signal);
         let handled = forwarded.filter(|signal| !ignored.contains(signal)).map(Signal::as_raw);
         let signals = signal_hook::iterator::Signals::new(handled)?;
-        Ok(Self { signals, ignored })
+        Ok(Self { signals, ignored, child_events })
+    }
+
+    /// Sleeps for about [`POLL_INTERVAL`], or until a child has exited.
+    pub(super) fn pause(&self) {
+        // The signal either interrupts this read or ends it with its byte.
+        let read = (&self.child_events).read(&mut [0; 64]);
+        let is_woken = !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        if is_woken && matches!(waitid(WaitId::All, peek), Ok(None)) {
+            // A child has stopped. Others of its group, such as a nested `quorate lock`, may stop a
+            // moment later, and would miss a SIGCONT that is sent at once.
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Returns the signals that have arrived since the last call.

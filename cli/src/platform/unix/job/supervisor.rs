@@ -6,7 +6,7 @@ use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
     os::unix::process::CommandExt as _,
-    process, thread,
+    process,
     time::Duration,
 };
 
@@ -14,7 +14,7 @@ use clap::Args;
 use rustix::process::{Pid, Signal, setpgid};
 
 use super::{
-    Channel, Descendants, Lease, Message, POLL_INTERVAL, internal_command,
+    Channel, Descendants, Lease, Message, internal_command,
     lease::now,
     processes::Processes,
     relay::{BROADCAST_TIME, Decision, Relay},
@@ -131,7 +131,7 @@ impl ProcessSupervisor {
                 self.grace_start.get_or_insert_with(now);
             }
             self.enforce_deadlines();
-            thread::sleep(POLL_INTERVAL);
+            self.signals.pause();
         }
     }
 

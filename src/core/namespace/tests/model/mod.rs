@@ -480,6 +480,7 @@ fn error_path(error: &OpError) -> u64 {
         | OpError::BadVersion { path, .. }
         | OpError::NotEmpty { path, .. }
         | OpError::NoChildrenForEphemerals { path }
+        | OpError::Ephemeral { path }
         | OpError::NoAuth { path, .. }
         | OpError::InvalidAcl { path }
         | OpError::Quota { path, .. }

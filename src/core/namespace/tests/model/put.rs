@@ -191,12 +191,13 @@ impl Model {
     pub(super) fn delete_if_present(
         &mut self,
         path: &Path,
+        actor: Option<SessionId>,
         who: &Identities,
         done: &mut Vec<Change>,
     ) -> Result<Outcome, OpError> {
         if self.nodes.contains_key(path.as_str()) {
             let delete = Op::Delete { path: path.clone(), version: None };
-            return self.step(&delete.into(), None, who, done);
+            return self.step(&delete.into(), actor, who, done);
         }
         // The permission is needed even if there is nothing to delete.
         self.right(before(path.as_str()), who, Rights::DELETE)?;

@@ -221,7 +221,10 @@ impl Model {
                 if path.is_root() {
                     return Err(OpError::Root);
                 }
-                self.right(before(path.as_str()), who, Rights::DELETE)?;
+                let is_own = actor.is_some_and(|it| self.owned(it).contains(&path.to_string()));
+                if !is_own || self.zookeeper || self.release < Release::V0_10 {
+                    self.right(before(path.as_str()), who, Rights::DELETE)?;
+                }
                 self.existing(path)?;
                 self.check_version(path, *version, who)?;
                 let children = self.children(path.as_str()).len() as u64;
@@ -245,7 +248,7 @@ impl Model {
                 }
                 Ok(outcome)
             }
-            Op::DeleteIfPresent { path } => self.delete_if_present(path, who, done),
+            Op::DeleteIfPresent { path } => self.delete_if_present(path, actor, who, done),
             Op::DeleteTree { path } => self.delete_tree(path, who, done),
             Op::SetAcl { path, acl, version } => {
                 self.existing(path)?;

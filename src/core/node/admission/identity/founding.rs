@@ -4,6 +4,18 @@
 //! A peer *agrees* if its `Hello` has listed the same stores as this founder has pinned. It has
 //! *confirmed* if its `Hello` also says that it has seen this founder agree. A founder for which
 //! all others have confirmed completes the bootstrap, irrevocably.
+//!
+//! The confirmation protects against an id that was started twice. Two other founders may see its
+//! two stores in opposite order, and their earlier messages may be delayed. Without the
+//! confirmation, both would complete the bootstrap, each with a different store. With it, founder A
+//! can complete with the store that it saw second only if founder B has confirmed that store. B can
+//! do so only after A has switched to that store, and before B switches away from it. The same
+//! holds with A and B exchanged, so each would have had to switch before the other, which is
+//! impossible.
+//!
+//! A founder may miss the final messages of the exchange, and would then wait forever. If a peer
+//! has completed the bootstrap with this founder's store, the founder therefore takes over that
+//! peer's pins, and completes the bootstrap too.
 
 use std::collections::BTreeSet;
 

@@ -2,9 +2,16 @@
 //! (docs/design/frames.md, "Fragments").
 //!
 //! Times are in link ticks (`Config::link_ticks`).
+//!
+//! A round is a set of pieces that are requested together, and ends when its last piece arrives or
+//! when it times out. The receiver has one round in flight for each sender, and fills it from the
+//! oldest incomplete frames first. The size of rounds starts small, grows while whole rounds
+//! arrive, and is halved when the queue overflows, whether that drops its newest or its oldest
+//! messages. After a few unanswered rounds in a row, the receiver abandons the frames of the last
+//! one.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     mem,
     ops::RangeInclusive,
 };
@@ -15,7 +22,11 @@ use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST, stale::StaleIds
 #[cfg(any(test, feature = "sim"))]
 use crate::base::invariant::{SCAN_MAX, check_total, ensure};
 use crate::{
-    base::{collections::SmallMap, flow::LinkSpeed, id::NodeId},
+    base::{
+        collections::{SlabMap, SlabSet, SmallMap},
+        flow::LinkSpeed,
+        id::NodeId,
+    },
     core::{
         node::Message,
         wire::{Fragment, MISSING_MAX, Split},
@@ -27,7 +38,7 @@ use crate::{
 pub(super) struct IncomingFrames {
     tick: u64,
     /// The frames that lack pieces, by sender.
-    pub(super) frames: BTreeMap<(NodeId, Split), Incomplete>,
+    pub(super) frames: SlabMap<(NodeId, Split), Incomplete>,
     /// Invariant: the memory that `frames` use. Checked by `check_invariants`.
     pub(super) bytes: usize,
     /// The senders whose pieces have been requested recently.
@@ -42,7 +53,7 @@ pub(super) struct IncomingFrames {
 /// A frame of which some pieces have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Incomplete {
-    pieces: BTreeMap<u32, Bytes>,
+    pieces: SlabMap<u32, Bytes>,
     /// The memory that the pieces use.
     bytes: usize,
     /// No piece below this index is missing.
@@ -67,9 +78,9 @@ struct Pull {
     /// The ticks that the first piece of the last round took to arrive.
     round_trip_ticks: u64,
     /// The pieces of the current round, in the order in which they are sent.
-    round: BTreeSet<(Split, u32)>,
+    round: SlabSet<(Split, u32)>,
     /// The pieces of the previous round, if its last piece has arrived.
-    previous_round: BTreeSet<(Split, u32)>,
+    previous_round: SlabSet<(Split, u32)>,
     /// Whether the round that was checked last has lost half of its pieces.
     was_lossy: bool,
     /// The tick at which the round was first requested, until one of its pieces arrives.
@@ -159,7 +170,7 @@ impl IncomingFrames {
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
             // The first round is a single request.
-            self.request(from, &BTreeSet::new(), MISSING_MAX, out);
+            self.request(from, &SlabSet::new(), MISSING_MAX, out);
         }
     }
 
@@ -195,7 +206,7 @@ impl IncomingFrames {
         self.arrivals.0.retain(|_, arrival| tick - *arrival <= RETAINED_TICKS);
 
         let mut abandoned = self.time_out_rounds();
-        let mut pulled_senders = BTreeSet::new();
+        let mut pulled_senders = SlabSet::new();
         for (&key, frame) in &mut self.frames {
             let (from, split) = key;
             let idle_ticks = tick - frame.progress_tick;
@@ -216,7 +227,7 @@ impl IncomingFrames {
         }
         for from in pulled_senders {
             if !self.has_round(from) {
-                self.request(from, &BTreeSet::new(), usize::MAX, out);
+                self.request(from, &SlabSet::new(), usize::MAX, out);
             }
         }
     }
@@ -239,7 +250,7 @@ impl IncomingFrames {
     ///
     /// The pieces of the round before `ended` have had a round trip to arrive, so those that are
     /// still missing are lost.
-    fn check_previous_round(&mut self, from: NodeId, ended: BTreeSet<(Split, u32)>) {
+    fn check_previous_round(&mut self, from: NodeId, ended: SlabSet<(Split, u32)>) {
         let pull = self.pulls.get_mut(&from).expect("a round has just ended");
         let previous = mem::replace(&mut pull.previous_round, ended);
         let mut lost = 0;
@@ -263,7 +274,7 @@ impl IncomingFrames {
     fn request(
         &mut self,
         from: NodeId,
-        skipped: &BTreeSet<(Split, u32)>,
+        skipped: &SlabSet<(Split, u32)>,
         pieces_max: usize,
         out: &mut Vec<Message>,
     ) {
@@ -363,8 +374,8 @@ impl Pull {
             window: WINDOW_FIRST,
             has_overflowed: false,
             round_trip_ticks: 0,
-            round: BTreeSet::new(),
-            previous_round: BTreeSet::new(),
+            round: SlabSet::new(),
+            previous_round: SlabSet::new(),
             was_lossy: false,
             unanswered_since: None,
             active_tick: tick,
@@ -373,7 +384,7 @@ impl Pull {
     }
 
     /// Records the arrival of a piece. If it is the last of the round, ends and returns the round.
-    fn receive(&mut self, piece: (Split, u32), tick: u64) -> Option<BTreeSet<(Split, u32)>> {
+    fn receive(&mut self, piece: (Split, u32), tick: u64) -> Option<SlabSet<(Split, u32)>> {
         if !self.round.contains(&piece) {
             return None;
         }
@@ -409,7 +420,7 @@ impl Pull {
     }
 
     /// Ends an overdue round. Returns its pieces if the sender no longer has them.
-    fn time_out(&mut self) -> BTreeSet<(Split, u32)> {
+    fn time_out(&mut self) -> SlabSet<(Split, u32)> {
         let round = mem::take(&mut self.round);
         self.previous_round.clear();
         if self.unanswered_since.is_none() {
@@ -421,7 +432,7 @@ impl Pull {
             self.timeouts = 0;
             return round;
         }
-        BTreeSet::new()
+        SlabSet::new()
     }
 }
 

@@ -5,6 +5,10 @@
 //!
 //! Invariant: the frames that the sender retains, and those that are incomplete on the receiver,
 //! are each bounded in number, size and age. Checked by `check_invariants`.
+//!
+//! A link tick is the node's tick or 50 ms, whichever is longer, because a shorter tick does not
+//! make the network faster. If the timeouts shrank with the tick, a receiver with a long round trip
+//! would abandon a frame, and each retransmission of it, before the missing pieces could arrive.
 
 mod incoming;
 mod outgoing;

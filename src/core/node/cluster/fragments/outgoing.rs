@@ -2,6 +2,10 @@
 //! (docs/design/frames.md, "Fragments").
 //!
 //! Times are in link ticks (`Config::link_ticks`).
+//!
+//! If the receiver requests many pieces of one burst, the sender assumes that the queue is short,
+//! and that further bursts would displace the requested pieces from it. It then lets the receiver
+//! pull large frames, but only for a fixed period, because pulling needs more round trips.
 
 use std::collections::{BTreeMap, VecDeque};
 

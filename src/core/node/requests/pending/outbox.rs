@@ -2,8 +2,12 @@
 //!
 //! Unsent commands wait in a fair queue, in which each flow gets an equal share, until the command
 //! window admits them. A flow that must wait while others go on is *parked*.
+//!
+//! The timeout for a resend starts at one election timeout, and backs off. Commands are resent at
+//! once if the leader's greeting shows that the leader does not know this boot, and so has rejected
+//! all that it has sent.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use bytes::Bytes;
 
@@ -15,6 +19,7 @@ use super::{
 use crate::{
     base::{
         collections,
+        collections::SlabMap,
         flow::{FairQueue, Flow, FlowAdmission},
         id::SessionId,
         mutant::Mutant,
@@ -368,8 +373,8 @@ impl PendingCommands {
 
     /// Takes the frames to retransmit to the leader of `term`: the unanswered commands, by frame
     /// number.
-    pub(crate) fn take_retransmits(&mut self, term: u64) -> BTreeMap<u64, Vec<Bytes>> {
-        let mut frames: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
+    pub(crate) fn take_retransmits(&mut self, term: u64) -> SlabMap<u64, Vec<Bytes>> {
+        let mut frames: SlabMap<u64, Vec<Bytes>> = SlabMap::new();
         for ticket in mem::take(&mut self.retransmits) {
             let Some(plain) = self.plain.get_mut(&ticket) else {
                 continue;

@@ -7,6 +7,9 @@
 //! commands that were sent before it, even if those were lost. Without an answer, one more command
 //! may be sent after 250 ms plus the time that its bytes or its work may take. Checked by
 //! `check_invariants`.
+//!
+//! The work in flight is limited to 0.2 s, or to a third of the queue time of a short TTL. Three
+//! members may fill their windows at once, and their sum must stay below a second.
 
 use std::{mem, time::Duration};
 

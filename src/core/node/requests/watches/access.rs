@@ -3,6 +3,16 @@
 //!
 //! A change is *hidden* if the watch selects it but gets no event for it. A report names no znode,
 //! so that it reveals only what the follower's client could find out by reading.
+//!
+//! A copy is outdated after the hidden deletion of the followed path. It is also outdated after a
+//! hidden deletion below that path, if a znode that the client could read has been hidden since the
+//! snapshot. Znodes that were never readable thus come and go without a reload. A write that hides
+//! nothing from a watch causes no further work for it. Only a znode's own ACL decides whether it is
+//! readable, so those of its ancestors cause no report.
+//!
+//! A watch that catches up from the history, after a failover or the installation of a snapshot,
+//! gets the reports for those changes too. The first report precedes the snapshot, so
+//! `Followed::error` is correct as soon as `follow` returns.
 
 #![cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only a host has followers"))]
 

@@ -3,10 +3,9 @@
 //! A watch that has reported the newest zxid *rests*: it leaves the schedule until the tree
 //! changes, so that a member at rest does no work for it.
 
-use std::collections::BTreeSet;
-
 use crate::{
     base::{
+        collections::SlabSet,
         cost::{self, Unit},
         id::Zxid,
     },
@@ -16,8 +15,8 @@ use crate::{
 /// The watches with periodic progress notifications.
 #[derive(Debug, Default)]
 pub(super) struct ProgressSchedule {
-    by_tick: BTreeSet<(u64, WatchId)>,
-    by_zxid: BTreeSet<(Zxid, WatchId)>,
+    by_tick: SlabSet<(u64, WatchId)>,
+    by_zxid: SlabSet<(Zxid, WatchId)>,
 }
 
 /// The next occasion to look at a watch.

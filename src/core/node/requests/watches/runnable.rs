@@ -1,9 +1,10 @@
 //! The order in which lagging watches catch up (docs/design/flow-control.md, "Events").
 
-use std::collections::BTreeSet;
-
 use crate::{
-    base::flow::{FairQueue, Flow, FlowAdmission},
+    base::{
+        collections::SlabSet,
+        flow::{FairQueue, Flow, FlowAdmission},
+    },
     core::request::WatchId,
 };
 
@@ -12,7 +13,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Runnable {
     /// The runnable watches. `queue` has each of them, and may also have watches that have ended.
-    ids: BTreeSet<WatchId>,
+    ids: SlabSet<WatchId>,
     queue: FairQueue<WatchId>,
 }
 

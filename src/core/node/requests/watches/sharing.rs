@@ -3,6 +3,12 @@
 //! [`Output::Events`] is public, and owns its events. For a shared list, the output is therefore
 //! queued as a placeholder without events. The list waits here until the host takes it with
 //! [`Sharing::take`], or [`Sharing::unshare`] copies it into the placeholder.
+//!
+//! Watches share a list if they have the same filter, ask for the same kinds of event with the same
+//! content, and are allowed by the same ACLs. Each owner still needs its own copy: a `Watcher`
+//! makes it on the thread that reads it, and a remote client's connection in parts. The followers
+//! of one path get one copy for all, or are reloaded if the turn has already copied 65,536 shared
+//! events. A bare node copies within the budget of each drain.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -125,7 +125,7 @@ fn watches_and_admin_requests_count_against_the_window() {
         let mut unanswered = BTreeSet::new();
         for _ in 0..1_100 {
             for message in all_sent(&mut link) {
-                member.received(&message);
+                member.received(&mut message.clone());
                 unanswered.insert(message.number);
             }
             assert!(member.takes_more(), "the member reads no more keep-alives");
@@ -527,7 +527,7 @@ fn many_light_flows_do_not_stop_a_member_from_reading_or_pass_a_new_watch() {
     let mut member = ConnectionBacklog::default();
     let sent = all_sent(&mut link);
     for message in &sent {
-        member.received(message);
+        member.received(&mut message.clone());
     }
     assert!(member.takes_more(), "the member reads no more keep-alives");
 
@@ -561,6 +561,27 @@ fn a_request_with_a_response_in_chunks_counts_until_the_last_one() {
     for last in [false, true] {
         tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last });
         assert_eq!(link.send_window.has_sent(number), !last);
+    }
+}
+
+#[test]
+fn the_chunks_of_an_image_in_flight_are_those_that_the_link_carries_in_100_ms() {
+    for (chunk_ms, expected) in [(0, 8), (45, 2), (2_000, 1)] {
+        let mut link = connected_link();
+        let Ticket(number) = link.admin_request(AdminRequest::Image);
+        all_sent(&mut link);
+        // The number of requests that the member has yet to answer.
+        let mut in_flight = 1;
+        let mut most = 0;
+        for chunk in 0..12 {
+            link.begin_turn(Duration::from_millis(chunk * chunk_ms));
+            tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last: false });
+            let sent = all_sent(&mut link);
+            in_flight += sent.iter().filter(|message| message.what == ClientPayload::More).count();
+            in_flight -= 1;
+            most = most.max(in_flight);
+        }
+        assert_eq!(most, expected, "{chunk_ms} ms");
     }
 }
 

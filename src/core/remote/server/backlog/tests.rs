@@ -37,7 +37,7 @@ fn backlog() -> ConnectionBacklog {
 }
 
 fn receive(backlog: &mut ConnectionBacklog, number: u64, what: ClientPayload) {
-    backlog.received(&ClientMessage { number, what });
+    backlog.received(&mut ClientMessage { number, what });
 }
 
 /// Returns the numbers of the messages that can be sent.
@@ -459,4 +459,20 @@ fn a_message_at_the_threshold_of_the_exemption_leaves_nothing_behind() {
         all_messages(&mut backlog);
         assert!(backlog.large_event_bytes.is_empty() && backlog.event_bytes == 0, "{bytes}");
     }
+}
+
+#[test]
+fn only_a_few_unanswered_requests_get_an_extended_page() {
+    let mut backlog = ConnectionBacklog::default();
+    let mut list = crate::base::op::List::of(Path::root());
+    list.set_fill_bytes(usize::MAX);
+    let op = ReadOp::Scan { list: Box::new(list), snapshot: None };
+    let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
+    let granted = (0..100).map(|number| {
+        let mut message = ClientMessage { number, what: ClientPayload::Read(read.clone()) };
+        backlog.received(&mut message);
+        let ClientPayload::Read(read) = message.what else { unreachable!() };
+        read.op.list().unwrap().fill_bytes()
+    });
+    assert_eq!(granted.sum::<usize>(), 32 * MIB);
 }

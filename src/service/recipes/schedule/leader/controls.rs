@@ -1,4 +1,8 @@
 //! A leader's view of the commands, and its requested runs (docs/design/schedules.md, "Control").
+//!
+//! If a requested run succeeds for a due time that is waiting for its next attempt, the write that
+//! enters its outcome also passes the due time as `Done`. If the leader crashes before that write,
+//! the next leader passes the time, provided that `P/quorate-runs` lists the success.
 
 use std::time::{Duration, SystemTime};
 

@@ -2,6 +2,11 @@
 //!
 //! A resumption stays in its znode until the leader has dealt with the times that were due before
 //! the pause, and has skipped the ones within it.
+//!
+//! To convert the date of a command, the leader makes a write, and compares its mtime with the
+//! agreed time. Whatever its length, a pause costs the leader five writes beside the one that skips
+//! its times: a measurement and a write of the list for each of the two commands, and the deletion
+//! of the list.
 
 use slog::info;
 

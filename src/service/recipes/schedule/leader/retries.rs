@@ -1,5 +1,11 @@
 //! How a leader counts the attempts at a due time, and delays the next one
 //! (docs/design/schedules.md, "Attempts").
+//!
+//! After a failure, the policy sets a delay before the next attempt. The leader spends this delay
+//! in the loop in which it waits for due times, so it obeys a pause or a request for a run at once.
+//! A new leader waits for the rest of the delay. It measures the delay from the end of the last
+//! attempt if `P/quorate-runs` lists that attempt, and otherwise from the mtime of
+//! `P/quorate-attempts`.
 
 use std::{thread, time::Duration};
 

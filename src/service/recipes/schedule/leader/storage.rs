@@ -3,6 +3,14 @@
 //!
 //! Every write goes through the leader's term, so a deposed leader cannot change the progress. A
 //! loss is reported after the write that stores it, and is then marked as reported.
+//!
+//! If a quota or an ACL keeps the leader from creating the znode of the outcomes, the leader warns,
+//! goes on without it, and tries again later, because the job matters more than its outcomes. If
+//! the znode's data is invalid, the leader warns and starts with an empty list.
+//!
+//! Under a failure policy, the call outlasts a quota that refuses a write of the progress. Before a
+//! run, the leader resigns, and campaigns again after a growing delay. After a run, it keeps the
+//! leadership and repeats the write, because the next leader would run an at-least-once time again.
 
 use std::time::Duration;
 

@@ -1,5 +1,15 @@
 //! The steps by which a new leader makes the progress its own
 //! (docs/design/schedules.md, "A lost tree" and "Changed times").
+//!
+//! A schedule can start in the past, from a position or because of `look_back`. Even so, `P/last`
+//! is always created with the time at which the call began, and the first leader moves it back in
+//! its first write of the progress. Otherwise a leader of an earlier release could take over first,
+//! and repeat runs of an at-most-once schedule.
+//!
+//! If the active time lies in the new cluster's future, the previous cluster's clocks were ahead,
+//! and it may have run times that seem still to come. An at-most-once schedule then also skips the
+//! times up to the active time. It skips at most a minute ahead, which is the most by which clocks
+//! normally differ.
 
 use std::time::Duration;
 

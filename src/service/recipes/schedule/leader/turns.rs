@@ -2,6 +2,10 @@
 //!
 //! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
 //! and the next candidate proves to be alive and to have the same due times.
+//!
+//! The leader also stays if the candidate has another next due time, or a clock that does not
+//! agree, because the schedule would then alternate between the times of two instances that
+//! disagree.
 
 use std::time::Duration;
 

@@ -1,5 +1,16 @@
 //! The positions of all schedules in a tree, for the anchor's record (docs/design/schedules.md, "A
 //! lost tree").
+//!
+//! The data of a schedule's znode is a marker, and the tree keeps an index of the znodes with that
+//! marker. The survey thus needs no walk of the tree. It reads only znodes, so it also covers the
+//! schedules that remote clients run.
+//!
+//! Each ancestor of a schedule adds 11 characters to its position. A schedule without a place adds
+//! nothing to the anchor's record. It costs each survey only the hash and the three lookups that
+//! rank it.
+//!
+//! If the positions do not fit, the record leaves out all ancestors, and then the positions with
+//! the lowest priority.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

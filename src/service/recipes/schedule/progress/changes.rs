@@ -2,6 +2,14 @@
 //!
 //! A new leader does not have the *old* schedule, but only the next times that the progress lists
 //! for it. A run is *dropped* if neither that nor the new schedule makes it.
+//!
+//! A nightly job that moves from 04:00 to 02:00, and is deployed at 03:00, drops that night's run.
+//! So does a change from 01:00 to 23:00 that is deployed at 23:30: it counts as moving the coming
+//! run two hours earlier, and not the last run 22 hours later.
+//!
+//! The times may change again while the overdue times of the first change still lack outcomes. The
+//! progress keeps only one moment of change, so the newest times apply from the moment of the first
+//! change. A leader logs each change that it begins, and so does not log this second one.
 
 use std::ops::RangeInclusive;
 

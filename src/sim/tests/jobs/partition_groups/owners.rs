@@ -16,29 +16,31 @@ fn a_persistent_znode_in_the_place_of_a_claim_is_a_conflict() {
 }
 
 #[test]
-fn a_join_a_plan_or_a_release_that_is_denied_ends_a_call() {
-    // Each case restricts one path while a second instance joins. Either that newcomer ends, or the
-    // first instance, which writes the plan and releases a partition. Without the right to delete
-    // below `owners`, that release is denied, and a failure policy does not keep the call going.
-    for (path, rights, has_policy, ends_newcomer) in [
-        ("/group/members", Rights::READ, false, true),
-        ("/group/plan", Rights::READ, false, false),
-        ("/group/owners", Rights::READ | Rights::CREATE, false, false),
-        ("/group/owners", Rights::READ | Rights::CREATE, true, false),
-    ] {
+fn a_join_or_a_plan_that_is_denied_ends_a_call() {
+    // Each case makes one path read-only while a second instance joins. Either that newcomer ends,
+    // or the first instance, which writes the plan.
+    for (path, ends_newcomer) in [("/group/members", true), ("/group/plan", false)] {
         let mut scene = Scene::single();
-        let mut service = scene.service(0);
-        if has_policy {
-            service = service.with_failure_policy(crate::service::FailurePolicy::restart(|_| {}));
-        }
+        let service = scene.service(0);
         let first = Instance::join(&mut scene, &service, "/group", named("a"));
-        scene.set_rights(path, rights);
+        scene.set_rights(path, Rights::READ);
         let second = Instance::start(&mut scene, named("b"));
         scene.fleet.run_for(SECOND);
         let ended = if ends_newcomer { second } else { first };
         assert!(ended.call.is_finished(), "{path}");
         ended.assert_denied();
     }
+}
+
+#[test]
+fn a_partition_moves_without_the_permission_to_delete_its_claim() {
+    let mut scene = Scene::single();
+    let service = scene.service(0);
+    let first = Instance::join(&mut scene, &service, "/group", named("a"));
+    scene.set_rights("/group/owners", Rights::READ | Rights::CREATE);
+    let second = Instance::start(&mut scene, named("b"));
+    scene.fleet.run_for(SECOND);
+    assert!(!first.call.is_finished() && second.share() > 0);
 }
 
 #[test]

@@ -21,6 +21,10 @@
 //! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
 //! - `answers`: At the end, every wait for a lock has a result, and the partitions are all owned
 //!   and balanced.
+//!
+//! Half of the calls have a failure policy, and jobs fail, panic and time out on purpose. Some runs
+//! with fast links and disks have the short TTLs of a fast takeover. An operator evicts jobs,
+//! drains processes and requests runs of schedules.
 
 mod calls;
 mod model;

@@ -200,7 +200,7 @@ fn a_command_outside_a_session_is_repeated_in_its_frame_and_in_its_term() {
         if !frames.is_empty() {
             repeated.push(now);
             let frame = |commands: &[u8]| commands.iter().map(|&it| vec![it].into()).collect();
-            assert_eq!(frames, BTreeMap::from([(7, frame(&[2])), (8, frame(&[3]))]));
+            assert_eq!(frames, SlabMap::from([(7, frame(&[2])), (8, frame(&[3]))]));
         }
     }
     assert_eq!(repeated, [10, 30, 70], "more rarely each time");
