@@ -4,31 +4,24 @@
 //! more than 1.5 times as long, or transfer more than 1.2 times the bytes of a load at rest. The
 //! member and the client use real sockets, through a relay that delays and counts the bytes.
 
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "it runs in real time")]
+#![expect(clippy::disallowed_methods, reason = "it runs in real time")]
 
 use std::{
     env,
     error::Error,
-    io::{self, Read as _, Write as _},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     process::ExitCode,
-    sync::{
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-        mpsc,
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
 
+use fixtures::bench::relay::Relay;
 use quorate::{
     Client, Member, Service,
     tree::{Op, Txn},
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
-
-/// The bytes that the relay has passed on.
-static RELAYED: AtomicUsize = AtomicUsize::new(0);
 
 /// The result of one load.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,14 +49,14 @@ fn benchmark() -> Outcome {
         let puts = (start..start + ZNODES_PER_TXN).map(put).collect::<Outcome<Vec<Op>>>()?;
         member.txn(Txn::all(puts)).wait()?;
     }
-    let relay = start_relay(member.transport().local_addr())?;
+    let relay = Relay::start(member.transport().local_addr(), ROUND_TRIP)?;
 
     // The two take turns, so that a change in the load of the machine affects both.
     let mut at_rest = Vec::new();
     let mut beside_writes = Vec::new();
     for _ in 0..ROUNDS {
-        at_rest.push(load(relay, znodes)?);
-        beside_writes.push(while_writing(&member, || load(relay, znodes))?);
+        at_rest.push(load(&relay, znodes)?);
+        beside_writes.push(while_writing(&member, || load(&relay, znodes))?);
     }
     let [at_rest, beside_writes] = [at_rest, beside_writes].map(|mut loads| {
         loads.sort_unstable();
@@ -82,14 +75,14 @@ fn benchmark() -> Outcome {
 }
 
 /// Loads the subtree on a new connection, up to the mirror's first batch.
-fn load(relay: SocketAddr, znodes: usize) -> Outcome<Load> {
-    let service = Service::new(Client::connect([relay]).start()?);
+fn load(relay: &Relay, znodes: usize) -> Outcome<Load> {
+    let service = Service::new(Client::connect([relay.address()]).start()?);
     service.get("/topics").wait()?;
-    RELAYED.store(0, Relaxed);
+    let before = relay.bytes();
     let began = Instant::now();
     let mut mirror = service.mirror("/topics").wait()?;
     let batch = mirror.blocking().next().ok_or("the mirror has ended")??;
-    let load = Load { time: began.elapsed(), bytes: RELAYED.load(Relaxed) };
+    let load = Load { time: began.elapsed(), bytes: relay.bytes() - before };
     if batch.len() != znodes + 1 {
         return Err(format!("the mirror has {} znodes", batch.len()).into());
     }
@@ -115,42 +108,6 @@ fn while_writing<T>(member: &Member, work: impl FnOnce() -> Outcome<T>) -> Outco
         writer.join().map_err(|_| "the writer has panicked")??;
         result
     })
-}
-
-/// Starts a relay to `member`, and returns its address.
-fn start_relay(member: SocketAddr) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    thread::spawn(move || -> io::Result<()> {
-        loop {
-            let (near, _) = listener.accept()?;
-            let far = TcpStream::connect(member)?;
-            delay(near.try_clone()?, far.try_clone()?)?;
-            delay(far, near)?;
-        }
-    });
-    Ok(address)
-}
-
-/// Passes on the bytes of one direction after half a round trip.
-fn delay(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
-    to.set_nodelay(true)?;
-    let (sender, receiver) = mpsc::channel();
-    thread::spawn(move || {
-        let mut buffer = vec![0; 1 << 18];
-        while let Ok(count @ 1..) = from.read(&mut buffer) {
-            RELAYED.fetch_add(count, Relaxed);
-            let _ = sender.send((Instant::now() + ROUND_TRIP / 2, buffer[..count].to_vec()));
-        }
-    });
-    thread::spawn(move || {
-        for (due, bytes) in receiver {
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-            to.write_all(&bytes)?;
-        }
-        to.shutdown(Shutdown::Both)
-    });
-    Ok(())
 }
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);

@@ -4,15 +4,7 @@
 //! `cargo bench --bench transactions` needs `etcd` in `PATH`, and fails if a target is missed. Both
 //! systems have three members with disks. Each caller is a thread, and is connected to a follower.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "it measures real servers"
-)]
-
-#[expect(dead_code, reason = "the differential test uses the rest")]
-#[path = "../tests/etcd/etcd.rs"]
-mod etcd;
+#![expect(clippy::disallowed_methods, reason = "it measures real servers")]
 
 use std::{
     error::Error,
@@ -22,14 +14,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fixtures::bench::{disk, members};
+use fixtures::{
+    bench::{disk, measure::median, members},
+    etcd::{Connection, Etcd, Message},
+};
 use quorate::{
     Client, Consistency, Path, Service,
     tree::{Check, Field, Guard, Op, Outcome as OpOutcome, Relation, Txn},
 };
 use testkit::random::SplitMix;
-
-use self::etcd::{Connection, Etcd, Message};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 /// The paths of two records, each with the amount to add.
@@ -88,11 +81,7 @@ fn run() -> Outcome {
 /// Runs the measurements in alternating rounds, and returns the median of each.
 fn medians(measurements: [&dyn Fn() -> f64; 2]) -> [f64; 2] {
     let rounds = [(); ROUNDS].map(|()| measurements.map(|measure| measure()));
-    [0, 1].map(|index| {
-        let mut rates = rounds.map(|round| round[index]);
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    })
+    [0, 1].map(|index| median(&rounds.map(|round| round[index])))
 }
 
 /// Returns the transfers per second among random records. `connect` returns a caller.
@@ -155,9 +144,7 @@ fn by_hand(service: &Service, transfer: Transfer) {
 /// Starts three members of etcd, of which the first is a follower.
 fn etcd_follower(dir: &FilePath) -> Outcome<Vec<Etcd>> {
     let mut members = Etcd::cluster(3, dir)?;
-    let status = members[0].connect()?.call("Maintenance/Status", &Message::new())?;
-    // The header has the id of the member, and field 4 that of the leader.
-    if status.get(1).number(2) == status.number(4) {
+    if members[0].is_leader()? {
         members.swap(0, 1);
     }
     Ok(members)

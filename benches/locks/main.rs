@@ -3,17 +3,10 @@
 //!
 //! `cargo bench --bench locks -- [--quick] [--only SCENARIO,..] [--handlers N,..] [--dir DIR]`
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark measures time, and runs processes"
-)]
+#![expect(clippy::disallowed_methods, reason = "a benchmark measures time, and runs processes")]
 
 #[path = "../recipes/ensemble.rs"]
 mod ensemble;
-#[expect(dead_code, reason = "the differential test uses the rest")]
-#[path = "../../tests/etcd/etcd.rs"]
-mod etcd;
 mod handlers;
 mod idle;
 mod load;

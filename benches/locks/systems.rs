@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
+use fixtures::etcd::{Etcd, Message};
 use quorate::Member;
 
 use crate::{
     Outcome,
     ensemble::Ensemble,
-    etcd::{Etcd, Message},
     handlers::{Load, Row, Stopwatch, Throughput},
     load::Figures,
     memory,

@@ -77,5 +77,5 @@ async fn handle_requests(
 }
 
 const PARENT: &str = "/locks";
-/// The number of unused paths at which the leader removes some (docs/recipes.md).
+/// The number of unused paths at which the leader removes some (docs/jobs.md).
 const UNUSED_PATHS_MAX: u64 = 1_250;

@@ -12,20 +12,20 @@ import org.apache.curator.retry.RetryNTimes;
 /**
  * Measures callers that each take a permit, run a job and repeat. There is one client per server.
  *
- * <pre>Permits ADDRESS,.. JOB_MS MEASURE_MS LIMIT:CALLERS..</pre>
+ * <pre>Permits ADDRESS,.. MEASURE_MS LIMIT:CALLERS:JOB_MS..</pre>
  */
 final class Permits {
     public static void main(String[] arguments) throws Exception {
-        long jobMs = Long.parseLong(arguments[1]);
-        long measureMs = Long.parseLong(arguments[2]);
+        long measureMs = Long.parseLong(arguments[1]);
         // This lets both sides compile their code.
         measure(arguments[0], "/warm-up", 96, 24, 0, measureMs);
-        for (int index = 3; index < arguments.length; index++) {
+        for (int index = 2; index < arguments.length; index++) {
             String[] sizes = arguments[index].split(":");
             int limit = Integer.parseInt(sizes[0]);
             int callers = Integer.parseInt(sizes[1]);
+            long jobMs = Long.parseLong(sizes[2]);
             String row = measure(arguments[0], "/" + limit, limit, callers, jobMs, measureMs);
-            System.out.printf("  limit %-5d %s%n", limit, row);
+            System.out.printf("  limit %-5d %4d ms %s%n", limit, jobMs, row);
         }
         System.exit(0);
     }

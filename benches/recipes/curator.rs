@@ -6,7 +6,7 @@ use crate::{
     Outcome,
     ensemble::Ensemble,
     free_ports,
-    recipe::{JOB, LIMITS, contenders},
+    recipe::{LIMITS, contenders, job},
 };
 
 /// Prints one row for each limit, after measuring it for `time`.
@@ -17,11 +17,13 @@ pub(crate) fn measure(dir: &Path, time: Duration) -> Outcome {
     };
     let source = dir.join("Permits.java");
     fs::write(&source, include_str!("Permits.java"))?;
-    println!("curator: a job of 50 ms under one permit of InterProcessSemaphoreV2, on ZooKeeper");
+    println!("curator: a job under one permit of InterProcessSemaphoreV2, on ZooKeeper");
     let status = ensemble
         .program(&source)
-        .args([JOB, time].map(|time| time.as_millis().to_string()))
-        .args(LIMITS.map(|limit| format!("{limit}:{}", contenders(limit))))
+        .arg(time.as_millis().to_string())
+        .args(
+            LIMITS.map(|limit| format!("{limit}:{}:{}", contenders(limit), job(limit).as_millis())),
+        )
         .status()?;
     if status.success() { Ok(()) } else { Err(format!("Curator failed: {status}").into()) }
 }

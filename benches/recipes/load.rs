@@ -7,7 +7,7 @@ use tokio::{sync::mpsc, task::JoinSet, time::sleep_until};
 
 use crate::{
     Outcome, rate,
-    recipe::{JOB, Recipe, Target},
+    recipe::{Recipe, Target},
 };
 
 /// The calls that were served in one measurement.
@@ -26,7 +26,7 @@ pub(crate) struct Call {
     pub(crate) latency: Duration,
 }
 
-/// Measures callers that each make one call after another, after a third of `time` to warm up.
+/// Measures callers that each make one call after another, after a warm-up.
 pub(crate) async fn saturate(target: &Target, time: Duration) -> Outcome<Load> {
     if target.recipe == Recipe::Schedule {
         // Its runs do not overlap, so this rate keeps it behind.
@@ -34,7 +34,8 @@ pub(crate) async fn saturate(target: &Target, time: Duration) -> Outcome<Load> {
     }
     // The first call creates the recipe's znodes.
     target.call().await?;
-    let start = Instant::now() + time / 3;
+    let stagger = target.recipe.stagger();
+    let start = Instant::now() + stagger.max(time / 3);
     let window = start..start + time;
     let mut callers = JoinSet::new();
     let count = target.recipe.callers() as u32;
@@ -42,8 +43,7 @@ pub(crate) async fn saturate(target: &Target, time: Duration) -> Outcome<Load> {
         let target = target.clone();
         let window = window.clone();
         callers.spawn(async move {
-            // Jobs of equal length that start together would keep ending together.
-            tokio::time::sleep(JOB * number / count).await;
+            tokio::time::sleep(stagger * number / count).await;
             let mut holds = Vec::new();
             while Instant::now() < window.end {
                 let held = target.call().await?;

@@ -12,7 +12,6 @@
     reason = "a benchmark measures time, and runs processes"
 )]
 
-mod capacity;
 mod curator;
 mod ensemble;
 mod load;
@@ -98,10 +97,6 @@ async fn measure(recipe: Recipe, members: &[Member], window: Duration) -> Outcom
         member.ready().await?;
     }
     let target = Target::new(recipe, members);
-    let capacity = match recipe {
-        Recipe::Semaphore { .. } => Some(capacity::jobs_per_second(members, window).await?),
-        _ => None,
-    };
     let saturated = load::saturate(&target, window).await?;
     let offer = |factor: f64, time| load::offer(&target, factor * saturated.per_second, time);
     let mut loads: Vec<(f64, Load)> = Vec::new();
@@ -110,7 +105,7 @@ async fn measure(recipe: Recipe, members: &[Member], window: Duration) -> Outcom
         loads.push((factor, offer(factor, time).await?));
     }
     let aftermath = offer(0.5, report::RECOVERY_MAX + report::BUCKET).await?;
-    Ok(Report { recipe, capacity, saturated, loads, aftermath })
+    Ok(Report { recipe, saturated, loads, aftermath })
 }
 
 fn start_members(dir: &Path) -> Outcome<Vec<Member>> {

@@ -47,17 +47,29 @@ impl Recipe {
     }
 
     /// Describes one call.
-    pub(crate) fn describe(self) -> &'static str {
-        match self {
+    pub(crate) fn describe(self) -> String {
+        let call = match self {
             Self::Lock => "an empty job under one lock",
             Self::ReadWrite => "an empty job under one read-write lock; every tenth writes",
-            Self::Semaphore { .. } => "a job of 50 ms under one permit",
+            Self::Semaphore { limit } => {
+                return format!("a job of {:?} under one permit", job(limit));
+            }
             Self::Lead => "an empty job as the leader of one election",
             Self::Counter => "an addition to one counter",
             Self::Ids => "an id from a source of its own, with a block size of 1",
             Self::Barrier => "three arrivals at one barrier of three",
             Self::Partitions => "joining a new group, running its partition and leaving",
             Self::Schedule => "a run of 10 ms of one schedule",
+        };
+        call.to_owned()
+    }
+
+    /// Returns the time over which the callers start. Jobs of equal length that start together
+    /// would keep ending together.
+    pub(crate) fn stagger(self) -> Duration {
+        match self {
+            Self::Semaphore { limit } => job(limit),
+            _ => JOB_MIN,
         }
     }
 
@@ -75,6 +87,11 @@ impl Recipe {
 /// Returns the number of callers of a contended semaphore.
 pub(crate) fn contenders(limit: u32) -> usize {
     (limit + (limit / 4).max(4)) as usize
+}
+
+/// Returns the duration of a job under one of `limit` permits.
+pub(crate) fn job(limit: u32) -> Duration {
+    JOB_MIN.max(Duration::from_secs(limit.into()) / JOBS_PER_SECOND_MAX)
 }
 
 /// One recipe on the services of all members.
@@ -107,7 +124,7 @@ impl Target {
             }
             Recipe::ReadWrite => service.read_lock(PATH).run(async |_| ()).await?,
             Recipe::Semaphore { limit } => {
-                return service.semaphore(PATH, limit).run(|_| hold_permit()).await;
+                return service.semaphore(PATH, limit).run(|_| hold_permit(limit)).await;
             }
             Recipe::Lead => service.lead(PATH, |_| async {}).await?,
             Recipe::Counter => drop(service.counter(PATH).add(1).await?),
@@ -125,13 +142,14 @@ impl Target {
     }
 }
 
-async fn hold_permit() -> Duration {
+async fn hold_permit(limit: u32) -> Duration {
     let start = Instant::now();
-    tokio::time::sleep(JOB).await;
+    tokio::time::sleep(job(limit)).await;
     start.elapsed()
 }
 
 pub(crate) const LIMITS: [u32; 3] = [8, 96, 1_000];
-/// The duration of a job under a permit.
-pub(crate) const JOB: Duration = Duration::from_millis(50);
+const JOB_MIN: Duration = Duration::from_millis(50);
+/// A semaphore with many permits has longer jobs, or its row would measure the processors.
+const JOBS_PER_SECOND_MAX: u32 = 2_000;
 const PATH: &str = "/bench";

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use crate::{
     load::{Call, Load},
-    recipe::{JOB, Recipe},
+    recipe::Recipe,
 };
 
 pub(crate) struct Report {
     pub(crate) recipe: Recipe,
-    /// For a semaphore, the jobs per second whose writes the cluster can commit.
-    pub(crate) capacity: Option<f64>,
     /// The load that the recipe can serve.
     pub(crate) saturated: Load,
     /// By the multiple of that load that was offered, lowest first.
@@ -32,30 +30,18 @@ impl Report {
         }
         let recovery = self.recovery().map_or("not normal".to_owned(), |time| format!("{time:?}"));
         println!("  10x / peak: {:.2}; normal latency after: {recovery}", self.share_of_peak());
-        if let Some(capacity) = self.capacity {
-            println!("  the cluster commits the writes of {capacity:.0} jobs/s");
-        }
-        if !self.can_commit_enough() {
-            println!("  the cluster cannot commit enough writes to keep these permits in use");
-        }
     }
 
     /// Describes the targets that were missed.
     pub(crate) fn misses(&self) -> Vec<String> {
         let mut misses = Vec::new();
-        let share_min = if self.can_commit_enough() {
-            SHARE_OF_PEAK_MIN
-        } else {
-            SHARE_OF_PEAK_MIN_AT_FULL_CPU
-        };
-        if self.share_of_peak() < share_min {
-            misses.push(format!("throughput at 10x is below {share_min} of the peak"));
+        if self.share_of_peak() < SHARE_OF_PEAK_MIN {
+            misses.push(format!("throughput at 10x is below {SHARE_OF_PEAK_MIN} of the peak"));
         }
         if self.recovery().is_none() {
             misses.push(format!("latency is not normal within {RECOVERY_MAX:?} of the burst"));
         }
-        let is_idle = self.share_in_use(&self.saturated).is_some_and(|share| share < IN_USE_MIN);
-        if is_idle && self.can_commit_enough() {
+        if self.share_in_use(&self.saturated).is_some_and(|share| share < IN_USE_MIN) {
             misses.push(format!("less than {IN_USE_MIN} of the permits are in use"));
         }
         misses
@@ -102,12 +88,6 @@ impl Report {
         let Recipe::Semaphore { limit } = self.recipe else { return None };
         Some(load.permits_in_use / f64::from(limit))
     }
-
-    /// Returns whether the cluster commits the writes of a semaphore whose permits are all in use.
-    fn can_commit_enough(&self) -> bool {
-        let Recipe::Semaphore { limit } = self.recipe else { return true };
-        self.capacity.is_some_and(|capacity| capacity >= f64::from(limit) / JOB.as_secs_f64())
-    }
 }
 
 fn percentile<'a>(calls: impl Iterator<Item = &'a Call>, share: f64) -> Option<Duration> {
@@ -120,7 +100,5 @@ pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(2);
 /// The calls that are due within this time share one median.
 pub(crate) const BUCKET: Duration = Duration::from_millis(250);
 const SHARE_OF_PEAK_MIN: f64 = 0.8;
-/// If the processors limit a semaphore, its waiters take their time from its holders.
-const SHARE_OF_PEAK_MIN_AT_FULL_CPU: f64 = 0.6;
 /// Just below the range in docs/performance.md, so that a slowdown fails and noise does not.
 const IN_USE_MIN: f64 = 0.75;
