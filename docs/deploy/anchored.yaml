@@ -5,8 +5,8 @@
 #   openssl rand -hex 32 | kubectl create secret generic orders --from-file=secret=/dev/stdin
 #   kubectl apply -f anchored.yaml
 #
-# If your installed manifest has a Lease, first read docs/upgrading.md, "Taking the Lease out of a
-# manifest".
+# If your installed manifest has a Lease, first read docs/deploy/README.md, "Taking the Lease out of
+# a manifest".
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

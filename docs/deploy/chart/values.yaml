@@ -28,7 +28,7 @@ command: []
 args: []
 
 # All objects have the name of the release, or `RELEASE-NAME` with `nameOverride: NAME`, or
-# `fullnameOverride`. A new name means a new cluster: see docs/anchors.md, "Names and ports". In an
+# `fullnameOverride`. A new name means a new cluster: see README.md, "Names and ports". In an
 # umbrella chart, give each service a `nameOverride` before you install it.
 nameOverride: ""
 fullnameOverride: ""
@@ -54,11 +54,11 @@ cluster:
   # because the new pods would form a second cluster.
   lease: ""
   # A cluster that has lost its quorum recovers by itself after this time, and may lose data. From 20
-  # to 3600, or "off" to wait for a rescue. docs/failures.md helps to choose this time and the next.
+  # to 3600, or "off" to wait for a rescue. docs/anchors.md helps to choose this time and the next.
   recoverAfterSeconds: 20
   # Two or more replicas go on for this long without the API server. In return, if all voters are
   # lost at once, no new pod is ready for longer than this, so the whole service is down
-  # (docs/failures.md, "The price"). From 0 to 3600.
+  # (docs/anchors.md, "The price"). From 0 to 3600.
   outlastOutageSeconds: 60
 
 # The secret authenticates and encrypts the connections of members. No pod starts without it.
@@ -190,7 +190,7 @@ podDisruptionBudget:
   enabled: true
 
 # A node under pressure first evicts the pods that exceed their requests, and ignores the budget.
-# Adjust these to your application and its tree (docs/storage.md, "Sizing").
+# Adjust these to your application and its tree (docs/deploying.md, "Sizing").
 resources:
   requests:
     cpu: 100m
@@ -241,7 +241,7 @@ revisionHistoryLimit: null
 # The emptyDir with the member's data.
 dataVolume:
   # At least 128Mi. Kubernetes evicts a pod that exceeds it on a disk, and all pods have the same
-  # data, so leave ample room (docs/storage.md, "Sizing").
+  # data, so leave ample room (docs/deploying.md, "Sizing").
   sizeLimit: ""
   # "Memory" needs a `sizeLimit`. Add that to the memory in `resources`.
   medium: ""

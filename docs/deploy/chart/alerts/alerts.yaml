@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/observing.md describes the metrics, and docs/on-call.md the
+# Alert rules for Prometheus. docs/observing.md describes the metrics, and cli/docs/jobs.md the
 # commands. They assume one `job` label for each cluster. Also alert on Prometheus's own `up`.
 groups:
   - name: quorate-members

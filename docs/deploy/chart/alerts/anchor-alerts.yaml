@@ -1,4 +1,4 @@
-# Further alert rules for a service with an anchor. Load them beside alerts.yaml. docs/failures.md
+# Further alert rules for a service with an anchor. Load them beside alerts.yaml. docs/anchors.md
 # describes these incidents.
 groups:
   - name: quorate-anchor

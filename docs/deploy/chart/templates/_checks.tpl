@@ -218,7 +218,7 @@ path, because a program may wait for the cluster before it opens its ports.
 {{- with .Values.dataVolume }}
 {{- $size := include "quorate-0.10.bytes" .sizeLimit | float64 }}
 {{- if and .sizeLimit (lt $size (include "quorate-0.10.bytes" "128Mi" | float64)) }}
-{{- fail (printf "dataVolume.sizeLimit is %v: it must be at least 128Mi, and fit your tree (docs/storage.md, \"Sizing\")" .sizeLimit) }}
+{{- fail (printf "dataVolume.sizeLimit is %v: it must be at least 128Mi, and fit your tree (docs/deploying.md, \"Sizing\")" .sizeLimit) }}
 {{- end }}
 {{- if eq (toString .medium) "Memory" }}
 {{- if not .sizeLimit }}
