@@ -85,7 +85,7 @@ check() {
 # is outside the workspace of `check`, where kube would bring in a second crypto provider.
 check_object_store() {
     local section
-    section=$(sed -n '/^## With an object store/,/^### /p' "$work/packaged/quorate/docs/anchor-platforms.md")
+    section=$(sed -n '/^### With an object store/,/^##/p' "$work/packaged/quorate/docs/anchors.md")
     cd "$work/packaged"
     cargo new bucket
     cd bucket

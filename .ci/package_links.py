@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 # The directory of each package, and the other package to which its pages may link. Such links are
-# resolved by src/manual/links.js in the manual, and by crates.io in a README. The manual itself
+# resolved by src/manual.js in the manual, and by crates.io in a README. The manual itself
 # must have all that a deployment with an anchor needs, so it may not link to `anchors`.
 COMPANIONS = {".": "cli", "cli": ".", "anchors": "."}
 CODE_BLOCK = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)

@@ -30,11 +30,11 @@ hang() { sleep 1000 & echo $! >target/child; wait; }
 leak() { sleep 1000 & echo $! >target/child; }
 ignore_signal() { trap '' TERM; hang; }
 failed_test() {
-    echo "thread 'wal::expected' panicked at src/storage/wal.rs:1:1:"
+    echo "thread 'wal::expected' panicked at src/wal.rs:1:1:"
     echo "test wal::opens ... FAILED"
     echo "---- wal::opens stdout ----"
     seq 1000
-    echo "thread 'wal::opens' panicked at src/storage/wal.rs:7:9:"
+    echo "thread 'wal::opens' panicked at src/wal.rs:7:9:"
     echo "the segment is missing"
     echo "test result: FAILED. 0 passed; 1 failed"
     seq 1000

@@ -10,6 +10,7 @@ job before-release --on-request
 step benchmarks --reads code cargo test "${everything[@]}" --profile checked --bench remote -- \
     --quick --only stalled_reader,restarts
 # These compare with etcd and ZooKeeper, so they need the optimizations of a release.
-for benchmark in scan recipes locks transactions; do
+step benchmark-gaps --reads code cargo bench --features zookeeper --bench gaps
+for benchmark in recipes locks transactions; do
     step "benchmark-$benchmark" --reads code cargo bench --bench "$benchmark"
 done

@@ -123,15 +123,17 @@ oldest_rust_for_tests() {
 # Checks each published crate with the lowest versions that its manifest accepts for its direct
 # dependencies. Each is resolved alone and without development dependencies, as it is for a user.
 minimal_versions() {
-    local copy=$output/minimal/source manifest
+    local copy=$output/minimal/source manifests=({.,cli,anchors}/Cargo.toml) manifest
+    # The application selects the version of Kubernetes.
+    export K8S_OPENAPI_ENABLED_VERSION=1.34
     copy_tree "$copy"
-    rm "$copy/Cargo.lock"
-    for manifest in Cargo.toml cli/Cargo.toml; do
+    rm "$copy"/{.,anchors}/Cargo.lock
+    for manifest in "${manifests[@]}"; do
         awk '/^\[/ { skip = /dev-dependencies\]|^\[(workspace|lints|profile)/ } !skip
-            END { print "[workspace]\nexclude = [\"cli\"]\n[lints.rust]\nunexpected_cfgs = \"allow\"" }' \
+            END { print "[workspace]\nexclude = [\"cli\", \"anchors\"]\n[lints.rust]\nunexpected_cfgs = \"allow\"" }' \
             "$manifest" >"$copy/$manifest"
     done
-    for manifest in Cargo.toml cli/Cargo.toml; do
+    for manifest in "${manifests[@]}"; do
         # Only the resolver's option is unstable.
         RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions \
             --manifest-path "$copy/$manifest"

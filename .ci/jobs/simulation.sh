@@ -112,7 +112,7 @@ mutation_sample() {
     python3 -c "import tree_sitter, tree_sitter_rust" 2>/dev/null ||
         missing "tree-sitter for Python" "pip install tree-sitter tree-sitter-rust"
     local mutate=(python3 -B tools/mutate/mutate.py --work "$output/mutate")
-    local test_doubles='wal/memory|store/(memory|conformance)|driver/memory_network|member/test_cluster'
+    local test_doubles='storage/(wal/memory|store/(memory|conformance))|driver/memory_network|member/test_cluster'
     "${mutate[@]}" build
     "${mutate[@]}" run --sample "${MUTATION_SAMPLE:-1000}" --seed "${MUTATION_SEED:-1}" \
         --cpu-max 6 --path "^(?!src/($test_doubles))"
