@@ -36,7 +36,8 @@ fn no_write_is_acknowledged_after_the_directory_was_deleted() {
     let member = start(data.path());
     member.put("/key", "first").wait().unwrap();
     assert_eq!(member.get("/key").wait(), Ok(value("first")));
-    fs::remove_dir_all(data.path()).unwrap();
+    // The removal fails if the member prepares its next segment at that moment.
+    wait_until(|| fs::remove_dir_all(data.path()).is_ok());
     assert!(member.put("/key", "second").wait().is_err());
     wait_until(|| member.health().alive.is_err());
 }
