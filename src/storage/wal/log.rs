@@ -2,7 +2,8 @@
 //! (docs/design/storage.md).
 //!
 //! Writes to a deleted file succeed, but no restart finds them. The log therefore checks after each
-//! sync that the active segment still has a link, and an idle member checks it periodically.
+//! sync that the active segment still has a link, and again before it starts the next one. An idle
+//! member checks it periodically.
 
 mod install;
 mod room;
@@ -587,6 +588,10 @@ impl Wal {
     /// The segment is durably recorded in the manifest before its first item is written, so that
     /// recovery detects a missing segment.
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
+        if self.is_deleted() {
+            let file = self.dir.join(segment_name(self.manifest.active_segment));
+            return Err(WalError::Missing { file });
+        }
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
             // The write waits while the spare is filled with zeros, which takes a sync for every

@@ -4,8 +4,8 @@
 //! A *stride* of N tests every Nth case. The asserted counts only show that a run has covered
 //! enough cases; the fixture itself panics if data is lost.
 //!
-//! Except for `compaction` and `scanner`, the modules check that this build continues from what
-//! earlier releases have stored in `tests/stores`.
+//! Except for `compaction`, `deletion` and `scanner`, the modules check that this build continues
+//! from what earlier releases have stored in `tests/stores`.
 
 /// Runs the function `$check` for each release from `$first` on, as the tests `$check::of_0_1` and
 /// so on. This is the list of the releases that have stores.
@@ -35,6 +35,9 @@ macro_rules! for_releases {
 
 mod anchored;
 mod compaction;
+// Windows does not report that an open file was deleted.
+#[cfg(unix)]
+mod deletion;
 mod floor;
 mod lines;
 mod member_directories;
