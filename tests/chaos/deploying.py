@@ -4,6 +4,7 @@ They emulate Kubernetes: a pod has a new address at each start and a DNS record 
 all pods share a secret, and the orchestrator sees only the HTTP probes.
 """
 
+import os
 import subprocess
 from time import monotonic as now
 
@@ -115,14 +116,7 @@ def empty_disk(world):
 def replace_founder(world):
     """A founder is replaced by one with another name, and leaves."""
     deploy(world, learners=1)
-    *kept, old = world.founders
-    new = add_pod(world)
-    world.founders = [*kept, new]
-    update_all(kept)
-    start_pod(new)
-    new.await_probe("/ready")
-    retire(old)
-    await_voters(world)
+    change_voters(world, [*world.founders[:-1], add_pod(world)])
     world.verify("the old founder left")
 
 
@@ -130,16 +124,8 @@ def replace_dead_founder(world):
     """A founder that is permanently down is replaced by one with another name."""
     deploy(world, learners=1)
     *kept, old = world.founders
-    new = add_pod(world)
-    world.founders = [*kept, new]
     kill_pod(old)
-    # The preStop hook would refuse, because each restart interrupts the quorum.
-    for pod in kept:
-        stop_pod(pod)
-        start_pod(pod)
-        pod.await_probe("/ready")
-    start_pod(new)
-    await_voters(world, seconds=60)
+    change_voters(world, [*kept, add_pod(world)])
     world.verify("the new founder started")
 
 
@@ -147,18 +133,8 @@ def resize(world):
     """The cluster grows from three founders to five, and shrinks to three again."""
     deploy(world, learners=1)
     three = world.founders
-    added = [add_pod(world), add_pod(world)]
-    world.founders = three + added
-    update_all(three)
-    for pod in added:
-        start_pod(pod)
-    await_voters(world)
-
-    world.founders = three
-    update_all(three)
-    for pod in added:
-        retire(pod)
-    await_voters(world)
+    change_voters(world, [*three, add_pod(world), add_pod(world)])
+    change_voters(world, three)
     world.verify("two founders left")
 
 
@@ -252,10 +228,31 @@ def update_all(pods):
 
 
 def retire(pod):
-    """Restarts a former founder with the new list and `leave`, and stops it."""
+    """Stops a former founder with `leave`, without which it would remain a learner for a while."""
     pod.leaves_on_stop = True
     update_all([pod])
     stop_pod(pod)
+
+
+def change_voters(world, pods):
+    """Follows the four steps of "Changing the voters" in docs/operating.md."""
+    former, world.founders = world.founders, pods
+    for pod in pods:
+        if pod not in former:
+            start_pod(pod)
+
+    voters = world.founder_list()
+    command = [world.program("quorate"), "--connect", voters, "members", "set-voters"]
+    command += voters.split(",")
+    environment = world.environment | {"PATH": os.environ["PATH"]}
+    subprocess.run([*pods[0].nsenter, *command], env=environment, check=True, timeout=120)
+    await_voters(world)
+
+    for pod in former:
+        if pod not in pods and pod.is_running():
+            retire(pod)
+    update_all(pod for pod in pods if pod in former)
+    await_voters(world)
 
 
 def await_voters(world, seconds=30):
