@@ -17,11 +17,10 @@ build() {
 }
 
 # build_copy CRATE EXAMPLE LIBRARY: builds an example in a copy of `anchors`, with the quorate in the
-# directory LIBRARY. The copy gets the manifest of this tree, so that all dependencies are reused.
+# directory LIBRARY. The copy gets the lock file of this tree, so that the dependencies are reused.
 build_copy() {
     local manifest=$1/Cargo.toml
-    # Cargo refuses a manifest that names a missing test.
-    cp -rp anchors/{Cargo.toml,Cargo.lock,tests} "$1"
+    cp -p anchors/Cargo.lock "$1"
     # Under its own name, Cargo would take the copy for the original.
     edit "s/^name = \"quorate-anchors\"$/name = \"$2\"/" "$manifest"
     printf '\n[lib]\nname = "quorate_anchors"\n' >>"$manifest"
@@ -37,7 +36,8 @@ copies=$target/anchored-images
 rm -rf "$copies"
 mkdir -p "$copies"/{manual,released}
 
-cp -rp anchors/{src,examples} "$copies/manual"
+# Cargo refuses a manifest that names a missing test.
+cp -rp anchors/{Cargo.toml,src,examples,tests} "$copies/manual"
 program=$copies/manual/examples/orders-manual
 cp -r anchors/examples/orders "$program"
 edit '/^async fn dispatch/,/^}/s|while |while !std::path::Path::new("/broken").exists() \&\& |' \
