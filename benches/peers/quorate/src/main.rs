@@ -5,7 +5,11 @@
 
 use std::{path::PathBuf, time::Instant};
 
-use quorate::{Consistency, Member, Path, status::Role, tree::{Filter, Op, Txn}};
+use quorate::{
+    Consistency, Member, Path,
+    status::Role,
+    tree::{Filter, Op, Txn},
+};
 use tokio::sync::mpsc::UnboundedSender;
 
 struct Quorate {
