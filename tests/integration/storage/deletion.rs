@@ -1,5 +1,7 @@
 //! A log whose files are deleted while it is open.
 
+#![expect(clippy::disallowed_methods, reason = "the log has real files")]
+
 use std::fs;
 
 use quorate::{
