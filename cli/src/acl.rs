@@ -174,33 +174,44 @@ impl AclCommand {
 /// listed or inherits it.
 fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> {
     let mut count = 0;
-    let mut parents = vec![root.clone()];
-    while let Some(parent) = parents.pop() {
-        let mut scan = client.scan(List::of(parent.clone()), Consistency::Linearizable).wait()?;
-        let mut children = scan.blocking().peekable();
-        while children.peek().is_some() {
-            let mut writes = Vec::new();
-            for child in children.by_ref().take(IN_FLIGHT_MAX) {
-                let path = child?.path(&parent).map_err(Failure::failed)?;
-                // Only members may change a reserved znode, which describes the cluster itself.
-                if !is_reserved(&path) {
-                    writes.push((client.set_acl(&path, acl.clone(), None), path));
+    let mut pages = vec![List::of(root.clone())];
+    let mut children: Vec<Path> = Vec::new();
+    while !(pages.is_empty() && children.is_empty()) {
+        // The children of several small parents share a round of writes.
+        if children.len() < WRITES_IN_FLIGHT {
+            let next = pages.split_off(pages.len().saturating_sub(LISTS_IN_FLIGHT));
+            let list = |list: List| (client.list(list.clone(), Consistency::Linearizable), list);
+            for (page, mut list) in Vec::from_iter(next.into_iter().map(list)) {
+                let Some(page) = unless_deleted(page.wait())? else { continue };
+                for child in &page.children {
+                    children.push(child.path(&list.path).map_err(Failure::failed)?);
                 }
+                list.after = page.resume;
+                pages.extend(list.after.is_some().then_some(list));
             }
-            for (write, path) in writes {
-                let outcome = match write.wait() {
-                    // The child was deleted after the listing, as a lock's znode is on release.
-                    Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => continue,
-                    written => written?.outcome,
-                };
-                count += 1;
-                if has_children(&outcome) {
-                    parents.push(path);
-                }
+        }
+
+        let next = children.split_off(children.len().saturating_sub(WRITES_IN_FLIGHT));
+        // Only members may change a reserved znode, which describes the cluster itself.
+        let next = next.into_iter().filter(|path| !is_reserved(path));
+        let set = |path: Path| (client.set_acl(&path, acl.clone(), None), path);
+        for (write, path) in Vec::from_iter(next.map(set)) {
+            let Some(written) = unless_deleted(write.wait())? else { continue };
+            count += 1;
+            if has_children(&written.outcome) {
+                pages.push(List::of(path));
             }
         }
     }
     Ok(count)
+}
+
+/// Returns `None` for a znode that was deleted after its listing, as a lock's is on release.
+fn unless_deleted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Returns whether `outcome` is that of setting the ACL of a znode with children.
@@ -263,7 +274,9 @@ pub(crate) fn parse(entry: &str) -> Result<Grant, Failure> {
 }
 
 /// The number of writes that a recursive change sends before it waits for their results.
-const IN_FLIGHT_MAX: usize = 64;
+const WRITES_IN_FLIGHT: usize = 1_024;
+/// The same number for its listings, each of which returns up to a page of names.
+const LISTS_IN_FLIGHT: usize = 64;
 
 /// Returns whether a transaction has failed because its znode was created, written or deleted since
 /// it was read.

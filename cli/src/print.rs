@@ -1,7 +1,7 @@
 //! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
 use std::{
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -27,6 +27,24 @@ pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
 pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     check_write(writeln!(out, "{}", plain(line)).and_then(|()| out.flush()))
+}
+
+/// Standard output for a long listing, which a system call for each line would slow down.
+pub(crate) struct Listing(BufWriter<StdoutLock<'static>>);
+
+impl Listing {
+    pub(crate) fn new() -> Self {
+        Self(BufWriter::new(io::stdout().lock()))
+    }
+
+    /// Adds a line that is safe on a terminal, as the results of [`line()`] and [`json()`] are.
+    pub(crate) fn push(&mut self, line: &str) -> Result<(), Failure> {
+        check_write(writeln!(self.0, "{line}"))
+    }
+
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
+        check_write(self.0.flush())
+    }
 }
 
 /// Prints one line, for a command whose exit code matters more than its output.
@@ -93,11 +111,12 @@ pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Failure>
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     });
     let widths: Vec<usize> = widths.collect();
+    let mut listing = Listing::new();
     for row in [&heads].into_iter().chain(rows) {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        say(cells.collect::<Vec<_>>().join("  ").trim_end())?;
+        listing.push(&plain(cells.collect::<Vec<_>>().join("  ").trim_end()))?;
     }
-    Ok(())
+    listing.finish()
 }
 
 /// Encodes data as `text` if it is valid UTF-8, and as `base64` otherwise.

@@ -127,21 +127,23 @@ impl List {
         // In a subtree, a missing stat also shows that an ACL hides descendants.
         list.with_stat = self.long || self.recursive || cluster.json;
         let mut rows = Vec::new();
+        let mut listing = print::Listing::new();
+        let mut unreadable = 0;
         let mut show = |name: &str, stat: Option<&Stat>| {
             if cluster.json {
                 let key = if self.recursive { "path" } else { "name" };
-                print::say(&print::json(&json!({ key: name, "stat": stat.map(print::json_stat) })))
+                listing
+                    .push(&print::json(&json!({ key: name, "stat": stat.map(print::json_stat) })))
             } else if self.long {
                 rows.push(child_row(name, stat));
                 Ok(())
             } else {
-                print::say(&print::line(name))
+                listing.push(&print::line(name))
             }
         };
         if self.recursive {
             // A scan takes a missing znode for one without children.
             client.list(list.clone().limit(1), Consistency::Linearizable).wait()?;
-            let mut unreadable = 0;
             let mut scan = client.scan(list.recursive(), Consistency::Linearizable).wait()?;
             for child in scan.blocking() {
                 let child = child?;
@@ -151,7 +153,6 @@ impl List {
                     child.stat.as_ref(),
                 )?;
             }
-            print::warn_of_unreadable(unreadable);
         } else {
             loop {
                 let page = client.list(list.clone(), Consistency::Linearizable).wait()?;
@@ -163,6 +164,8 @@ impl List {
                 list.after = Some(name);
             }
         }
+        listing.finish()?;
+        print::warn_of_unreadable(unreadable);
         if self.long && !cluster.json {
             print::table(&["VERSION", "BYTES", "CHILDREN", "KIND", "NAME"], &rows)
         } else {

@@ -4,7 +4,6 @@ pub(crate) mod load;
 mod record;
 
 use std::{
-    io::{self, BufWriter, Write as _},
     path::{Path as FilePath, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
 };
@@ -36,7 +35,7 @@ pub(crate) struct Export {
 
 /// The lines that an export has written, and the znodes that it has left out.
 struct Output<'a> {
-    out: BufWriter<io::StdoutLock<'static>>,
+    out: print::Listing,
     written: &'a AtomicUsize,
     ephemerals: usize,
 }
@@ -44,14 +43,13 @@ struct Output<'a> {
 impl Export {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let written = AtomicUsize::new(0);
-        let mut output =
-            Output { out: BufWriter::new(io::stdout().lock()), written: &written, ephemerals: 0 };
+        let mut output = Output { out: print::Listing::new(), written: &written, ephemerals: 0 };
         let describe = || format!("exported {} znodes", written.load(Ordering::Relaxed));
         progress::report_on_terminal(describe, || match &self.backup {
             Some(file) => self.read_backup(file, &mut output),
             None => self.read_cluster(&cluster.client()?, &mut output),
         })?;
-        print::check_write(output.out.flush())?;
+        output.out.finish()?;
         if output.ephemerals > 0 {
             let count = format::count(output.ephemerals, "ephemeral znode");
             print::note(format_args!("left out {count}, which belong to sessions"));
@@ -131,7 +129,7 @@ impl Output<'_> {
             )));
         }
         self.written.fetch_add(1, Ordering::Relaxed);
-        print::check_write(writeln!(self.out, "{}", record.to_line()))
+        self.out.push(&record.to_line())
     }
 }
 

@@ -41,6 +41,21 @@ fn a_recursive_change_that_fails_half_way_says_so() {
 }
 
 #[test]
+fn a_recursive_change_reaches_each_znode_of_a_wide_and_branched_tree() {
+    let server = Server::start();
+    // This takes several pages of one parent, and several rounds of parents.
+    let wide = (0..2_500).map(|number| format!("/tree/wide/{number}"));
+    let branched = (0..300).map(|number| format!("/tree/{}/{number}", number / 2));
+    let line = |path| format!("{}\n", serde_json::json!({ "path": path, "data": { "text": "" } }));
+    let file = server.path("tree");
+    fs::write(&file, wide.chain(branched).map(line).collect::<String>()).unwrap();
+    server.say(&["load", &file]);
+    let said = server.say(&["--json", "acl", "-r", "/tree", "world:anyone:ra"]);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&said).unwrap()["znodes"], 2_952);
+    assert_eq!(server.say(&["export", "/tree"]).matches("world:anyone:ra\"").count(), 2_952);
+}
+
+#[test]
 fn a_listing_keeps_its_format_for_a_child_that_may_not_be_read() {
     let server = Server::start();
     server.say(&["set", "/orders/secret", "x"]);
