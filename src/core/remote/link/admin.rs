@@ -136,6 +136,7 @@ impl Link {
         let round_trip = self.round_trip();
         let Some(request) = self.admin_requests.get_mut(&number) else { return };
         request.progress_at = self.now;
+        let fitting = (IN_FLIGHT_BYTES_MAX / data.len().max(1)).clamp(1, CHUNKS_MAX);
         request.chunks.push(data);
         // The link leaves a member without a leader a few seconds after `since`. Each chunk
         // restarts that time, so that a long transfer can finish.
@@ -148,7 +149,7 @@ impl Link {
             // link gets one at a time.
             let allowed = QueueTime::for_ttl(self.ttl_min).limit(TRANSFER_TIME_MAX);
             let max = request.fastest_chunk.map_or(1, |fastest| {
-                let transfer = fastest.saturating_sub(round_trip).max(allowed / CHUNKS_MAX);
+                let transfer = fastest.saturating_sub(round_trip).max(allowed / fitting as u32);
                 (allowed.div_duration_f32(transfer) as usize).max(1)
             });
             // The member ignores the requests that are left after the last chunk.
@@ -193,5 +194,7 @@ impl Link {
     }
 }
 
-/// The most chunks in flight. Each has up to 1 MiB, which the member encodes in its loop.
-const CHUNKS_MAX: u32 = 8;
+/// The most chunks in flight, which the member encodes in its loop.
+const CHUNKS_MAX: usize = 8;
+/// The most that other responses wait for if the link becomes slow during a transfer.
+const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;

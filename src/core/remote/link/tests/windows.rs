@@ -566,7 +566,9 @@ fn a_request_with_a_response_in_chunks_counts_until_the_last_one() {
 
 #[test]
 fn the_chunks_of_an_image_in_flight_are_those_that_the_link_carries_in_100_ms() {
-    for (chunk_ms, expected) in [(0, 8), (45, 2), (2_000, 1)] {
+    // A member of 0.9 sends chunks of 1 MiB.
+    for (chunk_ms, kib, expected) in [(0, 256, 8), (0, 1_024, 2), (45, 256, 2), (2_000, 256, 1)] {
+        let data = bytes::Bytes::from(vec![0; kib << 10]);
         let mut link = connected_link();
         let Ticket(number) = link.admin_request(AdminRequest::Image);
         all_sent(&mut link);
@@ -575,13 +577,13 @@ fn the_chunks_of_an_image_in_flight_are_those_that_the_link_carries_in_100_ms() 
         let mut most = 0;
         for chunk in 0..12 {
             link.begin_turn(Duration::from_millis(chunk * chunk_ms));
-            tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last: false });
+            tell(&mut link, number, ServerPayload::Chunk { data: data.clone(), last: false });
             let sent = all_sent(&mut link);
             in_flight += sent.iter().filter(|message| message.what == ClientPayload::More).count();
             in_flight -= 1;
             most = most.max(in_flight);
         }
-        assert_eq!(most, expected, "{chunk_ms} ms");
+        assert_eq!(most, expected, "{kib} KiB in {chunk_ms} ms");
     }
 }
 
