@@ -41,7 +41,7 @@ impl Namespace {
         if let Some((limit, value, max)) = txn.excess(&self.state.parameters) {
             return Err(OpError::Limit { limit, value, max });
         }
-        let failed = failed_guard(&self.state.tree, txn, &actor.who)?;
+        let failed = failed_guard(&self.state, txn, actor)?;
         let (then, otherwise) = match txn.body() {
             TxnBody::One(step) => {
                 if let Some(error) = failed {
@@ -595,11 +595,22 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Returns the error of the first guard that is not satisfied. Fails if `who` may not read a
+/// Returns the error of the first guard that is not satisfied. Fails if the actor may not read a
 /// guarded znode.
-fn failed_guard(tree: &Tree, txn: &Txn, who: &Identities) -> Result<Option<OpError>, OpError> {
+fn failed_guard(state: &Frozen, txn: &Txn, actor: &Actor) -> Result<Option<OpError>, OpError> {
+    let zookeeper = txn.is_for_zookeeper();
     for (index, guard) in (0..).zip(txn.guards()) {
-        if !holds(tree, guard, (who, txn.is_for_zookeeper()))? && !Mutant::GuardIgnored.active() {
+        let is_satisfied = match holds(&state.tree, guard, (&actor.who, zookeeper)) {
+            // Such a guard lets an owner delete its znode without the risk of deleting a successor.
+            Err(_)
+                if matches!(guard.check, Check::Czxid(_) | Check::Owner(_))
+                    && state.may_delete_as_owner(&guard.path, actor, zookeeper) =>
+            {
+                holds(&state.tree, guard, (&Identities::superuser(), zookeeper))?
+            }
+            is_satisfied => is_satisfied?,
+        };
+        if !is_satisfied && !Mutant::GuardIgnored.active() {
             return Ok(Some(OpError::GuardFailed { index, path: guard.path.clone() }));
         }
     }

@@ -55,8 +55,8 @@ pub(super) struct Rules {
     pub(super) keeps_written_containers: bool,
     /// `Command::SetVoterList` has an effect.
     pub(super) has_voter_list: bool,
-    /// A session needs no permission to delete one of its ephemeral znodes, unless it is that of a
-    /// ZooKeeper client.
+    /// A session needs no permission to delete one of its ephemeral znodes, or for a guard on its
+    /// czxid or owner, unless the session is that of a ZooKeeper client.
     pub(super) owner_may_delete: bool,
 }
 

@@ -7,31 +7,33 @@ use crate::{
         op::{ChildRange, OpError, Outcome},
         path::Path,
     },
-    core::namespace::{Frozen, history::Change},
+    core::namespace::{Frozen, access::Actor, history::Change},
 };
+
+impl Frozen {
+    /// Returns whether the znode would end with the actor's session anyway. If an ACL could keep
+    /// it, a holder that has lost its permissions would block all other contenders.
+    pub(super) fn may_delete_as_owner(&self, path: &Path, actor: &Actor, zookeeper: bool) -> bool {
+        let Some(owner) = self.tree.get(path.as_str()).and_then(|znode| znode.owner) else {
+            return false;
+        };
+        let session = self.sessions.lease(owner).map_or(owner.session(), |lease| lease.session);
+        self.rules().owner_may_delete && !zookeeper && actor.session == Some(session)
+    }
+}
 
 impl Run<'_> {
     pub(super) fn delete(&mut self, path: &Path, version: Option<u64>) -> Result<Outcome, OpError> {
         // Check the permission first, so that the error does not reveal whether the znode exists.
         if let Err(denial) = self.state.tree.require_delete(path.as_str(), &self.actor.who) {
-            if !path.is_root() && !self.may_delete_as_owner(path) {
+            if !path.is_root() && !self.state.may_delete_as_owner(path, self.actor, self.zookeeper)
+            {
                 return Err(denial);
             }
         }
         let deleted = self.state.tree.delete(path, version, &self.actor.who, self.at)?;
         self.disown(&deleted.1);
         Ok(self.record_write(deleted))
-    }
-
-    /// Returns whether the znode would end with the transaction's session anyway. If an ACL could
-    /// keep it, a holder that has lost its permissions would block all other contenders.
-    fn may_delete_as_owner(&self, path: &Path) -> bool {
-        let Frozen { tree, sessions, .. } = &*self.state;
-        let Some(owner) = tree.get(path.as_str()).and_then(|znode| znode.owner) else {
-            return false;
-        };
-        let session = sessions.lease(owner).map_or(owner.session(), |lease| lease.session);
-        self.at.rules.owner_may_delete && !self.zookeeper && self.actor.session == Some(session)
     }
 
     pub(super) fn delete_tree(&mut self, path: &Path) -> Result<Outcome, OpError> {

@@ -159,6 +159,37 @@ fn only_its_own_session_deletes_an_ephemeral_znode_without_the_permission() {
     }
 }
 
+#[test]
+fn only_its_own_session_checks_the_identity_of_an_unreadable_ephemeral_znode() {
+    for release in [Release::V0_9, Release::V0_10] {
+        let mut fixture = Fixture::new();
+        fixture.ns.apply(Command::RaiseRelease { origin: None, release });
+        let [owner, other] = [1, 2].map(|number| fixture.open(secret(number), 10_000_000));
+        let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+        let setup = Txn::all([
+            create("/own", "", CreateMode::Ephemeral),
+            Op::SetAcl { path: path("/own"), acl, version: None },
+        ]);
+        fixture.txn(owner, Seq::new(1), setup).result.unwrap();
+        let czxid = fixture.ns.zxid();
+        let denied = Err(OpError::NoAuth { path: path("/own"), right: Rights::READ });
+        let cases = [
+            (Check::Version(0), denied.clone()),
+            (
+                Check::Czxid(Zxid::new(0)),
+                Err(OpError::GuardFailed { index: 0, path: path("/own") }),
+            ),
+            (Check::Czxid(czxid), Ok(Outcome::Deleted)),
+        ];
+        for (at, (check, expected)) in (1..).zip(cases) {
+            let txn = Txn::new(delete("/own", None)).guard(Guard { path: path("/own"), check });
+            assert_eq!(fixture.txn(other, Seq::new(at), txn.clone()).result, denied);
+            let expected = if release == Release::V0_10 { expected } else { denied.clone() };
+            assert_eq!(fixture.txn(owner, Seq::new(at + 1), txn).result, expected, "{release}");
+        }
+    }
+}
+
 /// Checks each error that contains numbers or names, for callers with and without permission to
 /// read them.
 #[test]
