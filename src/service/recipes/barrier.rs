@@ -1,6 +1,6 @@
 //! A reusable barrier (docs/design/recipes.md, "Barrier").
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, mem, sync::Arc};
 
 use bytes::Bytes;
 
@@ -132,10 +132,12 @@ impl Participant {
         let meter = Meter::new("barrier", &self.definition.path);
         let _waiter = meter.count(&WAITERS);
         let started_at = inner.client.now();
+        let mut is_first_attempt = true;
         loop {
+            let attempt = self.attend(mem::take(&mut is_first_attempt));
             // A shutdown sets `terms_ended`. `until` then fails with the shutdown's error, which
             // `?` returns. The arms match the result of `attend` itself.
-            match self.attend().until(inner.terms_ended.wait()).await? {
+            match attempt.until(inner.terms_ended.wait()).await? {
                 Ok(Some(round)) => {
                     meter.record(&WAIT, inner.client.now().saturating_sub(started_at));
                     return Ok(round);
@@ -152,10 +154,17 @@ impl Participant {
     /// Takes one step towards passing the barrier. If the round of `self.arrival` has ended, or a
     /// new arrival completes a round, this returns the number of that round. Otherwise it returns
     /// `None` once the new arrival has failed a guard, or its znode is gone.
-    async fn attend(&mut self) -> Result<Option<u64>, Error> {
+    async fn attend(&mut self, is_first_attempt: bool) -> Result<Option<u64>, Error> {
         let inner = Arc::clone(&self.service.inner);
         let read = async {
             inner.check_open()?;
+            // A barrier usually exists. If only `waiting` is missing, the first arrival fails.
+            if is_first_attempt {
+                let found = inner.read(self.definition.path.clone()).await?;
+                if let Some(found) = found.filter(|(data, _)| self.definition.accepts(data)) {
+                    return Ok(found);
+                }
+            }
             // This creates the barrier's znodes if they are missing.
             self.definition.ensure(&inner).await?;
             // `PlaceLost` is transient, so a barrier that was just deleted is created again.
