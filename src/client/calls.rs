@@ -83,8 +83,7 @@ macro_rules! calls {
             range: $crate::base::op::ChildRange,
         ) -> Completion<$crate::client::Deletion> {
             let handle = self.clone();
-            let deletion = $crate::client::Deletion::of_range(range, move |txn| handle.txn(txn));
-            self.client().run_cancellable_write(deletion)
+            $crate::client::Deletion::of_range(self.client(), range, move |txn| handle.txn(txn))
         }
 
         /// Replaces a znode's ACL. If `version` is given, the ACL must have that version.

@@ -4,7 +4,9 @@
 //! single, atomic transaction, and continues in smaller *steps* if that is refused as too large.
 //! The caller supplies `submit`, so the same code serves a client, a session, a service and a term.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
 
 use crate::{
     base::{
@@ -12,7 +14,7 @@ use crate::{
         op::{ChildRange, LimitName, Op, OpError, Outcome, Txn},
         path::Path,
     },
-    client::{Completion, Error, Written},
+    client::{Client, Completion, Error, Written},
 };
 
 /// The result of a deletion that may take several transactions.
@@ -28,15 +30,33 @@ pub struct Deletion {
     pub zxid: Zxid,
 }
 
+/// Whether a deletion is cancelled, which dropping this makes it. A step is submitted under the lock.
+struct Cancellation(Arc<Mutex<bool>>);
+
+impl Drop for Cancellation {
+    fn drop(&mut self) {
+        *self.0.lock() = true;
+    }
+}
+
 impl Deletion {
     /// Deletes a range up to its limit, in one transaction if it fits. The first transaction is
-    /// submitted before this returns, so that it is ordered with the caller's other writes.
-    pub(crate) fn of_range<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
+    /// submitted before this returns, and none after the result is dropped, so that the caller can
+    /// order its other writes with them.
+    pub(crate) fn of_range(
+        client: &Client,
         range: ChildRange,
-        submit: S,
-    ) -> impl Future<Output = Result<Self, Error>> + Send {
+        submit: impl Fn(Txn) -> Completion<Written> + Send + Sync + 'static,
+    ) -> Completion<Self> {
         let first = submit(Op::DeleteRange(range.clone()).into());
-        async move {
+        // Cancelling the task would not suffice, because the host may be running it just then.
+        let is_cancelled = Arc::new(Mutex::new(false));
+        let cancellation = Cancellation(Arc::clone(&is_cancelled));
+        let submit = move |txn| {
+            let is_cancelled = is_cancelled.lock();
+            if *is_cancelled { Completion::ready(Err(Error::Taken)) } else { submit(txn) }
+        };
+        let steps = client.run_cancellable_write(async move {
             let mut deletion = Self::default();
             let has_more = match first.await {
                 Err(error) if is_too_large(&error) => true,
@@ -46,10 +66,15 @@ impl Deletion {
                 deletion.finish_range(range, &submit).await?;
             }
             Ok(deletion)
-        }
+        });
+        // Unlike a task of the host, this one is dropped at once with its result.
+        client.run_inline(async move {
+            let _cancellation = cancellation;
+            steps.await
+        })
     }
 
-    /// Like [`of_range`](Self::of_range), for a znode and its descendants.
+    /// Deletes a znode and its descendants, in one transaction if they fit.
     pub(crate) fn of_tree<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
         path: Path,
         submit: S,

@@ -51,7 +51,7 @@ impl Writer {
     }
 
     pub(super) fn delete_in_steps(&self, range: ChildRange) -> Completion<Deletion> {
-        self.client().run_cancellable_write(Deletion::of_range(range, self.submitter()))
+        Deletion::of_range(self.client(), range, self.submitter())
     }
 
     /// Returns the function that submits the steps of a deletion.

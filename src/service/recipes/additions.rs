@@ -11,6 +11,7 @@ use super::counter::{encode, parse};
 use crate::{
     base::path::Path,
     client::{Completion, Error, completion::Promise},
+    core::request::RequestError,
     service::{attempts::Attempts, registry::Registered, update::put_if_unchanged, writer::Writer},
 };
 
@@ -49,7 +50,7 @@ struct Caller {
 }
 
 /// Adds `delta` in a batch, and returns the new value. Returns `None` without an effect if the
-/// batch has found no number to which `delta` can be added.
+/// batch has found no number to which `delta` can be added, or the tree has refused the batch.
 pub(super) async fn add(writer: &Writer, path: &Path, delta: i64) -> Result<Option<i64>, Error> {
     let client = writer.client();
     let register = || writer.additions().get_or_create(path, Mutex::default);
@@ -65,7 +66,7 @@ pub(super) async fn add(writer: &Writer, path: &Path, delta: i64) -> Result<Opti
             additions.open_until = now.saturating_add(client.call_timeout() / OPEN_SHARE);
         }
         let batch = additions.newest_batch;
-        additions.waiting.push_back(Addition { delta, batch, promise });
+        additions.push(Addition { delta, batch, promise });
         is_new.then_some(batch)
     };
     if let Some(number) = new_batch {
@@ -79,12 +80,34 @@ pub(super) async fn add(writer: &Writer, path: &Path, delta: i64) -> Result<Opti
     caller.sum.as_mut().expect("only the drop takes it").await
 }
 
+impl Additions {
+    #[cfg(test)]
+    pub(in crate::service) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    fn push(&mut self, addition: Addition) {
+        // Without a quorum, no batch takes the additions whose callers have given up.
+        if self.waiting.len() == self.waiting.capacity() {
+            self.waiting.retain(|addition| !addition.promise.is_abandoned());
+            self.waiting.reserve(self.waiting.len());
+        }
+        self.waiting.push_back(addition);
+    }
+}
+
 impl Batch {
     async fn run(mut self, attempts: Result<Attempts, Error>) {
         match async { self.update(attempts?).await }.await {
             Ok(sums) => {
                 for (addition, sum) in self.take_own().into_iter().zip(sums) {
                     addition.promise.fill(Ok(sum));
+                }
+            }
+            // The cause may be another caller's addition, or may have ended before some began.
+            Err(Error::Request(RequestError::Op(_))) => {
+                for addition in self.take_own() {
+                    addition.promise.fill(Ok(None));
                 }
             }
             Err(error) => {

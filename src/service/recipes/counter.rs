@@ -61,8 +61,8 @@ impl Counter {
                 return Ok(sum);
             }
             // The batch may have read the counter before this call began, so the error must come
-            // from a read of its own. The outer error is that of a request, and the inner one that
-            // of `add_to`.
+            // from an update of its own. The outer error is that of a request, and the inner one
+            // that of `add_to`.
             writer.modify(&path, |old| add_to(&path, old, delta)).await?
         })
     }

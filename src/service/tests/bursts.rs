@@ -3,7 +3,11 @@
 use futures_util::future::join_all;
 
 use super::*;
-use crate::base::op::{Acl, Grant, Principal, Rights};
+use crate::{
+    base::op::{Acl, ChildRange, Grant, LimitName, Principal, Quota, Rights},
+    client::Deletion,
+    core::request::RequestError,
+};
 
 /// Returns the number of entries in the log of member 1.
 fn entries(testbed: &mut Testbed) -> u64 {
@@ -206,6 +210,30 @@ fn an_addition_after_a_denied_batch_starts_another() {
 }
 
 #[test]
+fn an_addition_that_exceeds_a_quota_does_not_affect_the_others() {
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
+    testbed.wait(service.put("/counter", "0")).unwrap();
+    let quota = Some(Quota { bytes_hard: Some(3), ..Quota::default() });
+    testbed.wait(service.txn(Op::SetQuota { path: path("/counter"), quota }.into())).unwrap();
+    let burst = join_all([1, 1_000_000, 1].map(|delta| service.counter("/counter").add(delta)));
+    let results = testbed.finish(burst);
+    assert!(matches!(results[..], [Ok(1), Err(_), Ok(2)]), "{results:?}");
+}
+
+#[test]
+fn cancelled_additions_are_forgotten_although_no_batch_takes_them() {
+    let testbed = sole_member();
+    let service = service(&testbed, 1);
+    let counter = service.counter("/counter");
+    for _ in 0..1_000 {
+        assert_eq!(counter.add(1).try_take(), None);
+    }
+    let additions = service.inner.additions.get_or_create(&path("/counter"), Default::default);
+    assert!(additions.lock().len() < 10);
+}
+
+#[test]
 fn waiting_additions_fail_without_an_effect_when_the_host_stops() {
     let mut testbed = sole_member();
     let counter = service(&testbed, 1).counter("/counter");
@@ -230,4 +258,46 @@ fn of_two_instances_that_raise_a_flag_and_read_the_other_at_least_one_sees_it() 
     });
     let flags = reads.map(|(read, _service)| testbed.wait(read).unwrap());
     assert!(flags.iter().any(Option::is_some));
+}
+
+#[test]
+fn no_step_of_a_deletion_is_queued_after_its_drop_has_returned() {
+    let mut testbed = sole_member();
+    let (calls, called) = std::sync::mpsc::channel();
+    let log = Arc::new(Mutex::new(Vec::new()));
+    let steps = Arc::clone(&log);
+    let submit = move |_| {
+        if !steps.lock().unwrap().is_empty() {
+            // The other thread drops the deletion while the host is submitting this step.
+            let _ = calls.send(());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        steps.lock().unwrap().push("step");
+        let too_large = OpError::Limit { limit: LimitName::SubtreeNodes, value: 2, max: 1 };
+        Completion::ready(Err(RequestError::Op(too_large).into()))
+    };
+    let deletion = Deletion::of_range(&testbed.client(1), ChildRange::of(Path::root()), submit);
+    let log_of_drop = Arc::clone(&log);
+    let dropper = std::thread::spawn(move || {
+        called.recv().unwrap();
+        drop(deletion);
+        log_of_drop.lock().unwrap().len()
+    });
+    testbed.run(Duration::from_millis(10));
+    assert_eq!(dropper.join().unwrap(), log.lock().unwrap().len());
+}
+
+#[test]
+fn an_arrival_at_an_existing_barrier_takes_one_read_and_one_write() {
+    let mut testbed = sole_member();
+    let service = service(&testbed, 1);
+    assert_eq!(testbed.finish(service.barrier("/barrier", 1)), Ok(0));
+    let submitted = || *service.client().shared().test_hooks.submitted.lock();
+    let before = submitted();
+    assert_eq!(testbed.finish(service.barrier("/barrier", 1)), Ok(1));
+    // The third request is a local read, which looks for foreign znodes.
+    assert_eq!((submitted().all - before.all, submitted().writes - before.writes), (3, 1));
+
+    testbed.wait(service.delete("/barrier/waiting")).unwrap();
+    assert_eq!(testbed.finish(service.barrier("/barrier", 1)), Ok(2));
 }
