@@ -9,7 +9,7 @@
 //! process of this cluster. A member is *pending* until all addresses of its name are settled, and
 //! the bootstrap waits for it.
 
-use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc};
+use std::{mem, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ struct ProbedMember {
     address: String,
     /// The settled socket addresses of the member's name while the member is pending, and `None`
     /// afterwards. An inner `None` stands for a name without socket addresses.
-    settled: Option<BTreeSet<Option<SocketAddr>>>,
+    settled: Option<SmallMap<Option<SocketAddr>, ()>>,
 }
 
 /// Makes a transport answer the requests that are addressed to `receiver`, the id that marks a
@@ -102,7 +102,7 @@ impl State {
     fn ask(&mut self, id: NodeId, address: &str) {
         let member = self.members.entry(id).or_insert_with(|| ProbedMember {
             address: String::new(),
-            settled: Some(BTreeSet::new()),
+            settled: Some(SmallMap::new()),
         });
         address.clone_into(&mut member.address);
     }
@@ -120,8 +120,8 @@ impl State {
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
                 member.settled.get_or_insert_default().remove(&outcome.socket);
             } else if let Some(settled) = &mut member.settled {
-                settled.insert(outcome.socket);
-                if outcome.addresses().all(|socket| settled.contains(&socket)) {
+                settled.insert(outcome.socket, ());
+                if outcome.addresses().all(|socket| settled.contains_key(&socket)) {
                     member.settled = None;
                 }
             }

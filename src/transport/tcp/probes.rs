@@ -4,7 +4,7 @@
 //! Invariant: a socket address has at most one request in flight for each name, and each result is
 //! reported at once. A silent address therefore never delays the others.
 
-use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 
@@ -37,7 +37,7 @@ struct Name {
     sockets: Vec<SocketAddr>,
     /// The addresses that wait for a free socket. `None` stands for the whole name if the
     /// application dials it (`Streams`), in which case it is not resolved here.
-    due: BTreeSet<Option<SocketAddr>>,
+    due: SmallMap<Option<SocketAddr>, ()>,
     /// The connection to each address that is being asked.
     in_flight: SmallMap<Option<SocketAddr>, Peer>,
     /// A lookup that has failed, and is not reported yet.
@@ -112,7 +112,8 @@ impl Probes {
             let Some((address, name)) = waiting.min_by_key(|(_, name)| name.in_flight.len()) else {
                 return;
             };
-            let socket = name.due.pop_first().expect("it has an address that is due");
+            let (&socket, ()) = name.due.first().expect("it has an address that is due");
+            name.due.remove(&socket);
             let address = socket.map_or_else(|| address.clone(), |socket| socket.to_string());
             // `receiver` is the special id that marks the connection as a discovery request.
             let peer = Peer::for_request(handler.receiver, address, number, name.request.clone());
@@ -140,7 +141,7 @@ impl Name {
     /// Queues a request to `socket`, unless one is already in flight.
     fn make_due(&mut self, socket: Option<SocketAddr>) {
         if !self.in_flight.contains_key(&socket) {
-            self.due.insert(socket);
+            self.due.insert(socket, ());
         }
     }
 

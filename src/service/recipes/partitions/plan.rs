@@ -16,7 +16,10 @@ use super::{
     roster::{Probation, RosterEntry, identity_of, is_member},
     strategy::rebalance,
 };
-use crate::{base::collections::CollectOrdered, client::Error};
+use crate::{
+    base::collections::{CollectOrdered, SmallMap},
+    client::Error,
+};
 
 /// The partitions of each member, by name.
 #[derive(PartialEq, Eq, Debug)]
@@ -127,11 +130,11 @@ impl<'a> PartitionPlan<'a> {
     }
 
     /// Returns the shares of the members that have left the group, by their identities.
-    fn vacant_shares(&self, members: &[RosterEntry<'_>]) -> BTreeMap<&str, &Vec<u32>> {
+    fn vacant_shares(&self, members: &[RosterEntry<'_>]) -> SmallMap<&str, &Vec<u32>> {
         let names = members.iter().map(|member| member.name).collect_set();
         let departed =
             self.0.iter().filter(|(name, share)| !names.contains(*name) && !share.is_empty());
-        departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect_map()
+        departed.filter_map(|(name, share)| Some((identity_of(name)?, share))).collect_small_map()
     }
 }
 

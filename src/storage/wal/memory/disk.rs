@@ -1,7 +1,7 @@
 //! The state of the simulated disk: files, durable and pending directory entries, and faults.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
@@ -29,7 +29,7 @@ pub(super) struct MemoryDisk {
     /// The changes that lead from `durable_names` to `names`, oldest first.
     pub(super) unsynced_names: Vec<NameChange>,
     /// The paths of the files that are locked.
-    pub(super) locked: BTreeSet<PathBuf>,
+    pub(super) locked: Vec<PathBuf>,
     /// The armed faults. Each strikes when its counter in `counts` reaches its number.
     pub(super) faults: Vec<Fault>,
     pub(super) counts: Counts,

@@ -315,9 +315,10 @@ impl Fs for MemoryFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk();
         disk.begin_operation()?;
-        if !disk.locked.insert(path.to_path_buf()) {
+        if disk.locked.iter().any(|locked| locked == path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+        disk.locked.push(path.to_path_buf());
         let number = match disk.names.get(path) {
             Some(number) => *number,
             None => {
@@ -431,7 +432,7 @@ impl Drop for MemoryFile {
         // After a crash, `disk` fails: the lock was released then, and may now belong to another
         // handle.
         if let Some((path, mut disk)) = self.lock.take().zip(self.disk().ok()) {
-            disk.locked.remove(&path);
+            disk.locked.retain(|locked| *locked != path);
         }
     }
 }
