@@ -203,6 +203,9 @@ fn an_addition_after_a_denied_batch_starts_another() {
     testbed.wait(service.put("/counter", "1")).unwrap();
     let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::WRITE }]).unwrap();
     testbed.wait(service.client().set_acl(&path("/counter"), acl, None)).unwrap();
+    // This call keeps the service's record of the batch.
+    let mut unpolled = service.counter("/counter").add(1);
+    assert_eq!(unpolled.try_take(), None);
     for _ in 0..2 {
         let error = testbed.finish(service.counter("/counter").add(1)).unwrap_err();
         assert!(matches!(error.op(), Some(OpError::NoAuth { .. })), "{error}");
