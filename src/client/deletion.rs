@@ -30,7 +30,7 @@ pub struct Deletion {
     pub zxid: Zxid,
 }
 
-/// Whether a deletion is cancelled, which dropping this makes it. A step is submitted under the lock.
+/// Marks a deletion as cancelled when it is dropped. Each step is submitted under the same lock.
 struct Cancellation(Arc<Mutex<bool>>);
 
 impl Drop for Cancellation {

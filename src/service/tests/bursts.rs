@@ -264,6 +264,7 @@ fn of_two_instances_that_raise_a_flag_and_read_the_other_at_least_one_sees_it() 
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the race needs a second thread")]
 fn no_step_of_a_deletion_is_queued_after_its_drop_has_returned() {
     let mut testbed = sole_member();
     let (calls, called) = std::sync::mpsc::channel();

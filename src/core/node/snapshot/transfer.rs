@@ -414,5 +414,5 @@ pub(crate) fn remove_matching(
     if over.is_empty() { None } else { Some(over) }
 }
 
-/// The chunk size of an image. On a remote client's connection, all other responses wait for a chunk.
+/// The chunk size of an image. A remote client's other responses wait behind each chunk.
 const IMAGE_CHUNK_BYTES: usize = 256 << 10;
