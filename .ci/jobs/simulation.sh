@@ -29,6 +29,8 @@ swarm() {
     "$program" --instances 41000063
     # In this seed, the leader's corrupt state is replaced just before the final check of expiries.
     "$program" --from 3185640880198 --seeds 1 --keep-going 1
+    # In this seed, bit rot hits an emptied store before its member has taken a new id.
+    "$program" --from 56000791 --seeds 1 --keep-going 1
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
     "$program" --anchored --seeds 400

@@ -241,6 +241,7 @@ impl Cluster {
             FaultKind::BitRot => {
                 let rotten = machine.disk.rot(Path::new(DIR), rng);
                 machine.destroyed |= rotten;
+                machine.is_new_store_rotten |= rotten && machine.wiped;
                 return rotten;
             }
             FaultKind::MisdirectedWrite | FaultKind::LyingSync => {

@@ -64,6 +64,8 @@ pub(super) struct Machine {
     pub(super) destroyed: bool,
     /// Whether the last such fault has left an empty disk.
     pub(super) wiped: bool,
+    /// Whether bit rot has hit the store on that emptied disk, which the next member inherits.
+    pub(super) is_new_store_rotten: bool,
     /// Whether the disk has lost data since the last start. The checks then allow its member to go
     /// back to an earlier term, vote or index.
     pub(super) has_lost_data: bool,
@@ -130,6 +132,7 @@ impl Machine {
             lost_power: false,
             image: None,
             destroyed: false,
+            is_new_store_rotten: false,
             wiped: false,
             has_lost_data: false,
             is_torn: false,
@@ -167,6 +170,7 @@ impl Machine {
     pub(super) fn replace_disk(&mut self, image: Image) {
         self.disk.replace(image);
         self.has_lost_data = true;
+        self.is_new_store_rotten = false;
     }
 
     /// Empties the disk. The process must be down.
@@ -179,7 +183,7 @@ impl Machine {
         if self.member.replace(member).is_some() && is_new {
             // The new member has a new store, so the damage to the previous one does not concern
             // it.
-            self.destroyed = false;
+            self.destroyed = std::mem::take(&mut self.is_new_store_rotten);
             self.wiped = false;
             self.is_torn = false;
             self.image = None;
