@@ -20,7 +20,9 @@ use serde_json::json;
 use crate::{
     cluster::{Cluster, path, read_password},
     failure::Failure,
-    format, print, progress,
+    format,
+    pipeline::send_all,
+    print, progress,
 };
 
 #[derive(Args)]
@@ -180,9 +182,10 @@ fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> 
         // The children of several small parents share a round of writes.
         if children.len() < WRITES_IN_FLIGHT {
             let next = pages.split_off(pages.len().saturating_sub(LISTS_IN_FLIGHT));
-            let list = |list: List| (client.list(list.clone(), Consistency::Linearizable), list);
-            for (page, mut list) in Vec::from_iter(next.into_iter().map(list)) {
-                let Some(page) = unless_deleted(page.wait())? else { continue };
+            let listed =
+                send_all(&next, |list| client.list(list.clone(), Consistency::Linearizable));
+            for (page, mut list) in listed.into_iter().zip(next) {
+                let Some(page) = unless_deleted(page)? else { continue };
                 for child in &page.children {
                     children.push(child.path(&list.path).map_err(Failure::failed)?);
                 }
@@ -191,12 +194,12 @@ fn set_below(client: &Client, root: &Path, acl: &Acl) -> Result<usize, Failure> 
             }
         }
 
-        let next = children.split_off(children.len().saturating_sub(WRITES_IN_FLIGHT));
+        let mut next = children.split_off(children.len().saturating_sub(WRITES_IN_FLIGHT));
         // Only members may change a reserved znode, which describes the cluster itself.
-        let next = next.into_iter().filter(|path| !is_reserved(path));
-        let set = |path: Path| (client.set_acl(&path, acl.clone(), None), path);
-        for (write, path) in Vec::from_iter(next.map(set)) {
-            let Some(written) = unless_deleted(write.wait())? else { continue };
+        next.retain(|path| !is_reserved(path));
+        let writes = send_all(&next, |path| client.set_acl(path, acl.clone(), None));
+        for (write, path) in writes.into_iter().zip(next) {
+            let Some(written) = unless_deleted(write)? else { continue };
             count += 1;
             if has_children(&written.outcome) {
                 pages.push(List::of(path));

@@ -28,6 +28,7 @@ mod inspect;
 mod jobs;
 mod member_names;
 mod members;
+mod pipeline;
 mod platform;
 mod print;
 mod progress;

@@ -15,14 +15,13 @@ use std::{
 use clap::Args;
 use quorate::{
     Bytes, Client, Consistency, Error, Path,
-    client::Completion,
     options::Limits,
     tree::{Acl, CreateMode, Lifetime, Op, OpError, Stat, Txn},
 };
 use serde_json::json;
 
 use super::{is_of_cluster, record::Record};
-use crate::{cluster::Cluster, failure::Failure, format, print, progress};
+use crate::{cluster::Cluster, failure::Failure, format, pipeline::send_all, print, progress};
 
 #[derive(Args)]
 pub(crate) struct Load {
@@ -235,41 +234,39 @@ impl Pass<'_> {
 
     /// Returns the znode that the tree has for each line.
     fn look_up(&mut self, batch: &[Line]) -> Vec<Result<Option<Existing>, Error>> {
-        let mut values = Vec::new();
-        for Line { record: Record { path, .. }, .. } in batch {
-            let parent = path.parent().map(|parent| self.hasher.hash_one(&parent));
+        let path = |&index: &usize| &batch[index].record.path;
+        let mut unknown = Vec::new();
+        for index in 0..batch.len() {
+            let parent = path(&index).parent().map(|parent| self.hasher.hash_one(&parent));
             if parent.is_some_and(|parent| self.absent.contains(&parent)) {
-                self.absent.insert(self.hasher.hash_one(path));
-                values.push(None);
+                self.absent.insert(self.hasher.hash_one(path(&index)));
             } else {
-                values.push(Some(self.client.get(path, Consistency::Linearizable)));
+                unknown.push(index);
             }
         }
-        // Each ACL is requested as soon as its znode is known to exist, and awaited later.
+
+        let mut existing = Vec::from_iter(batch.iter().map(|_| Ok(None)));
         let mut found = Vec::new();
-        for (Line { record: Record { path, .. }, .. }, value) in batch.iter().zip(values) {
-            found.push(match value.map(Completion::wait).transpose() {
+        let values =
+            send_all(&unknown, |index| self.client.get(path(index), Consistency::Linearizable));
+        for (index, value) in unknown.into_iter().zip(values) {
+            match value {
+                Ok(value) => found.push((index, value)),
                 Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
-                    self.absent.insert(self.hasher.hash_one(path));
-                    Ok(None)
+                    self.absent.insert(self.hasher.hash_one(path(&index)));
                 }
-                Ok(Some(value)) => {
-                    Ok(Some((value, self.client.get_acl(path, Consistency::Linearizable))))
-                }
-                Ok(None) => Ok(None),
-                Err(error) => Err(error),
-            });
+                Err(error) => existing[index] = Err(error),
+            }
         }
-        let mut existing = Vec::new();
-        for znode in found {
-            existing.push(znode.and_then(|znode| {
-                let Some(((data, stat), acl)) = znode else { return Ok(None) };
-                match acl.wait() {
-                    // It was deleted between the two reads.
-                    Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => Ok(None),
-                    acl => Ok(Some((data, stat, acl?.0))),
-                }
-            }));
+        let acls = send_all(&found, |(index, _)| {
+            self.client.get_acl(path(index), Consistency::Linearizable)
+        });
+        for ((index, (data, stat)), acl) in found.into_iter().zip(acls) {
+            existing[index] = match acl {
+                // It was deleted between the two reads.
+                Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => Ok(None),
+                acl => acl.map(|(acl, _)| Some((data, stat, acl))),
+            };
         }
         existing
     }

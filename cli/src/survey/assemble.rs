@@ -9,7 +9,6 @@ use std::str;
 
 use quorate::{
     Client, Consistency, Error, Path,
-    client::Completion,
     internal::operating::{
         Contender, Part, QueueKind, RESUME, Recipe, Run, SchedulePaths, is_group_member,
         partition_count, schedule_entries, upcoming_times,
@@ -21,6 +20,7 @@ use super::{
     Claim, Instances, Job, Kind, ScheduleState,
     index::{Index, is_hidden, kazoo_mutex},
 };
+use crate::pipeline::send_all;
 
 /// The data and the stat of a znode, or `None` if it is missing or an ACL hides it.
 type Znode = Option<(Vec<u8>, Stat)>;
@@ -228,8 +228,7 @@ pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances
 pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Error> {
     let mut znodes = Vec::new();
     for paths in paths.chunks(READS_MAX) {
-        let reads: Vec<_> = paths.iter().map(|path| client.get(path, Consistency::Local)).collect();
-        for result in reads.into_iter().map(Completion::wait) {
+        for result in send_all(paths, |path| client.get(path, Consistency::Local)) {
             znodes.push(match result {
                 Ok((data, stat)) => Some((data[..data.len().min(DATA_BYTES_MAX)].to_vec(), stat)),
                 Err(error) if is_hidden(&error) => None,

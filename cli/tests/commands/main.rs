@@ -20,6 +20,7 @@ mod membership;
 mod monitoring;
 mod operating;
 mod options;
+mod overload;
 mod processes;
 mod recovery;
 // These tests run the commands of the manual in a Unix shell.
