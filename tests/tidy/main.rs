@@ -293,3 +293,19 @@ fn each_dependency_has_a_reason() {
     assert_eq!(manifests.len(), published.len());
     report(manifests.iter().flat_map(texts::dependencies).collect());
 }
+
+/// The step `fuzz` of `.ci/full` cannot start a target without its corpus.
+#[test]
+fn each_fuzz_target_has_a_corpus() {
+    let targets = files("fuzz/fuzz_targets", &[".rs"]);
+    assert!(!targets.is_empty(), "the fuzz targets were not found");
+    let corpus = |target: &Source| {
+        root().join(target.path.replace("fuzz_targets", "corpus")).with_extension("")
+    };
+    let finding = |target: &Source| Finding {
+        file: target.path.clone(),
+        line: 1,
+        what: "it has no corpus; write one with fuzz/examples/seeds.rs".to_owned(),
+    };
+    report(targets.iter().filter(|target| !corpus(target).is_dir()).map(finding).collect());
+}
