@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex as Gate};
-use testkit::wait::{DEADLINE, NEVER, until_some as until};
+use testkit::wait::{DEADLINE, NEVER, until_ok, until_some as until};
 
 use super::*;
 use crate::{
@@ -249,10 +249,16 @@ fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
         assert!(there.expect("a leader").is_some(), "{name}");
     }
     assert!(drivers.iter().all(Driver::is_running));
-    until("three states that are alike", || {
-        let images = drivers.iter().map(|it| it.client().image().wait().expect("it runs"));
-        let states: Vec<_> = images.map(|it| (it.index(), it.checksum())).collect();
-        states.windows(2).all(|two| two[0] == two[1]).then_some(())
+    until_ok("three states at one index", || {
+        // The session's renewals advance the log, so nothing slow may separate the three requests.
+        let requests = Vec::from_iter(drivers.iter().map(|it| it.client().image()));
+        let images = Vec::from_iter(requests.into_iter().map(|it| it.wait().expect("it runs")));
+        if images.iter().any(|it| it.index() != images[0].index()) {
+            return Err(format!("{:?}", Vec::from_iter(images.iter().map(|it| it.index()))));
+        }
+        let checksums = Vec::from_iter(images.iter().map(|it| it.checksum()));
+        assert_eq!(checksums, [checksums[0]; 3]);
+        Ok(())
     });
     drop(session);
 }
