@@ -14,6 +14,7 @@ use quorate::{
 };
 
 use super::{Claim, failures::FailureZnode};
+use crate::pipeline::send_all;
 
 /// What a scan has found: the possible claims by their parent, and the other znodes that may belong
 /// to jobs.
@@ -71,16 +72,13 @@ impl Index {
         let roots = BTreeSet::from_iter(roots);
         for roots in Vec::from_iter(roots).chunks(IN_FLIGHT_MAX) {
             // A scan returns only descendants, so the root's own stat takes another request.
-            let start = |root: &&Path| {
-                let list = List::of((*root).clone()).recursive().with_stat();
-                (
-                    client.exists(root, Consistency::Linearizable),
-                    client.scan(list, Consistency::Linearizable),
-                )
-            };
-            let requests: Vec<_> = roots.iter().map(start).collect();
-            for (root, (stat, scan)) in roots.iter().zip(requests) {
-                match stat.wait().and_then(|stat| Ok((stat, scan.wait()?))) {
+            let stats = send_all(roots, |root| client.exists(root, Consistency::Linearizable));
+            let scans = send_all(roots, |&root| {
+                let list = List::of(root.clone()).recursive().with_stat();
+                client.scan(list, Consistency::Linearizable)
+            });
+            for ((root, stat), scan) in roots.iter().zip(stats).zip(scans) {
+                match stat.and_then(|stat| Ok((stat, scan?))) {
                     Ok((stat, mut scan)) => self.add_subtree(root, stat, scan.blocking())?,
                     Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {}
                     Err(error) if is_hidden(&error) => self.hidden.add((*root).clone()),
@@ -224,7 +222,7 @@ fn is_uuid(name: &str) -> bool {
 }
 
 /// The most requests in flight. Each scan among them may keep a snapshot on the member.
-pub(super) const IN_FLIGHT_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 /// The sizes of the data with which a recipe names its kind, such as `quorate:schedule`, which is
 /// the shortest. Semaphores and barriers append their size, and the upper end leaves room for that.
 const DESCRIPTION_BYTES: std::ops::RangeInclusive<u64> = 16..=32;
