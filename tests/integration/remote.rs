@@ -7,7 +7,10 @@
 
 use std::time::Duration;
 
-use fixtures::{cluster::Founders, restarts::Fleet};
+use fixtures::{
+    cluster::{Founders, patient_client},
+    restarts::Fleet,
+};
 use quorate::{
     Consistency, Member,
     client::{Client, Error, LeaseState},
@@ -60,7 +63,7 @@ fn path(text: &str) -> quorate::Path {
 #[test]
 fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     let mut cluster = Cluster::start(TcpOptions::default());
-    let client = Client::connect([&cluster.founders.addresses()[0]]).start().unwrap();
+    let client = patient_client([&cluster.founders.addresses()[0]]).start().unwrap();
     let session = client.open_session(wait::NEVER).wait().unwrap();
     session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
     let service = Service::with_ttl(client.clone(), wait::NEVER);
@@ -103,7 +106,7 @@ fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
 fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_others() {
     let mut cluster = Cluster::start(TcpOptions::default());
     let clients: Vec<Client> = (0..client_count())
-        .map(|_| Client::connect([&cluster.founders.addresses()[0]]).start().unwrap())
+        .map(|_| patient_client([&cluster.founders.addresses()[0]]).start().unwrap())
         .collect();
     let opened: Vec<_> = clients.iter().map(|client| client.open_session(wait::NEVER)).collect();
     let sessions: Vec<_> = opened.into_iter().map(|it| it.wait().unwrap()).collect();
@@ -147,7 +150,7 @@ fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
 #[test]
 fn the_connection_ends_with_the_last_handle() {
     let cluster = Cluster::start(TcpOptions::default());
-    let client = Client::connect(cluster.founders.addresses()).start().unwrap();
+    let client = patient_client(cluster.founders.addresses()).start().unwrap();
     // The session cannot expire while the test waits.
     let session = client.open_session(wait::NEVER).wait().unwrap();
     session.create(&path("/here"), "", CreateMode::Ephemeral).wait().unwrap();
@@ -167,7 +170,7 @@ fn only_clients_with_the_secret_are_served_and_others_get_the_reason() {
     let mut options = TcpOptions::default();
     options.secret = Some(secret("0123456789abcdef"));
     let cluster = Cluster::start(options);
-    let good = Client::connect(cluster.founders.addresses())
+    let good = patient_client(cluster.founders.addresses())
         .secret(secret("0123456789abcdef"))
         .start()
         .unwrap();
@@ -242,7 +245,7 @@ fn acls_apply_to_users() {
     options.superusers = vec![Identity::Digest(DigestId::of_password(chief.0, chief.1).unwrap())];
     let cluster = Cluster::start(options);
     let connect = |(user, password): (&str, &str)| {
-        Client::connect(cluster.founders.addresses()).user(user, password).start().unwrap()
+        patient_client(cluster.founders.addresses()).user(user, password).start().unwrap()
     };
     let (ann, other, chief) = (connect(ann), connect(("ann", "guessed")), connect(chief));
     let node = path("/ann");
@@ -284,11 +287,11 @@ fn a_certificate_identifies_a_client_and_is_required() {
     // A member's certificate must have the DNS name `member.` followed by the name of the cluster.
     options.certificates = Some(certificates(&["member.remote", "localhost"], "member"));
     let cluster = Cluster::start(options);
-    let ann = Client::connect(cluster.founders.addresses())
+    let ann = patient_client(cluster.founders.addresses())
         .tls(certificates(&["ann"], "ann"))
         .start()
         .unwrap();
-    let bob = Client::connect(cluster.founders.addresses())
+    let bob = patient_client(cluster.founders.addresses())
         .tls(certificates(&["bob"], "bob"))
         .start()
         .unwrap();
