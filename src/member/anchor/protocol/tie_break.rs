@@ -112,9 +112,9 @@ impl Protocol {
         let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
         let is_unfit = is_leaving || status.disk.is_full;
         // A voter that would soon be lost too lets its partner claim first. The head start includes
-        // two calls to the anchor, because the partner may still have to finish one call and to
-        // read before it can write.
-        let head_start = HEAD_START + 2 * self.register.call_time();
+        // three calls to the anchor: the partner's first read and claim may be overtaken by this
+        // voter's last renewal, and the partner must then read again before it can write.
+        let head_start = HEAD_START + 3 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
             self.claim(record, offer.id, status, facts.now);
         }
@@ -263,7 +263,7 @@ fn is_win_in_force(offer: Offer, status: &Status) -> bool {
 }
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to
-/// its partner, in addition to two calls. That partner may notice the tie a heartbeat later. A
+/// its partner, in addition to three calls. That partner may notice the tie a heartbeat later. A
 /// longer time would keep a leaving survivor from going on within 3 s, which the tests of
 /// tie-breaks require.
 const HEAD_START: Duration = Duration::from_millis(500);

@@ -191,6 +191,22 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
 }
 
 #[test]
+fn a_voter_that_leaves_gives_its_partner_time_to_repeat_a_claim_at_a_slow_anchor() {
+    let mut voter = Instance::with_offer(Some(2), Some(OPEN));
+    voter.call_time = Duration::from_secs(1);
+    voter.run(3);
+    voter.protocol.leave(Patience::DEFAULT, voter.now);
+    voter.member().status.confirmed_offer = Some(ID);
+    voter.member().status.tie = Some(ID);
+    // The partner reads, claims in vain, reads again, and claims. Each turn here makes one call.
+    for call in 1..=4 {
+        voter.turn();
+        assert_eq!(voter.record().offer, Some(OPEN), "after {call} calls");
+    }
+    assert_eq!((0..3).find_map(|_| voter.turn()), BREAK_TIE);
+}
+
+#[test]
 fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
     for (offer, expected) in [
         (None, RecordedOffer::Missing),

@@ -172,8 +172,9 @@ impl Deployment {
             let machine = &self.cluster.machines[leaving];
             let controller = machine.controller().ok_or("the pod does not run")?;
             controller.lock().leave_within(Patience::DEFAULT, machine.clock.at(self.cluster.now));
-            // Up to three calls precede a win, so the usual bound needs calls of at most 300 ms.
-            self.run_for(3 * time.saturating_sub(Duration::from_millis(300)))?;
+            // Up to five calls precede a win: one in flight, a read and a claim that loses against
+            // the leader's last renewal, and both again. The usual bound covers 150 ms for each.
+            self.run_for(5 * time.saturating_sub(Duration::from_millis(150)))?;
             self.expect_survival(staying, 0, seconds(4))?;
 
             self.replace(&[leaving]);
