@@ -1,5 +1,7 @@
 //! Commands that send many requests at once, on a member that admits only a few.
 
+#![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
+
 use std::fs;
 
 use fixtures::cluster::{Founders, patient, patient_limits};
