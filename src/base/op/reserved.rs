@@ -97,10 +97,11 @@ pub(super) fn foreign_report(op: &Op, writer: Option<SessionId>) -> Option<&str>
     else {
         return None;
     };
-    if path.parent_str() != Some(SESSIONS) {
+    let name = path.as_str().strip_prefix(SESSIONS)?.strip_prefix('/')?;
+    if name.contains('/') {
         return None;
     }
-    let is_own = writer.is_some_and(|session| session.to_string() == path.name());
+    let is_own = writer.is_some_and(|session| session.to_string() == name);
     if is_own { None } else { Some(path.as_str()) }
 }
 
@@ -207,6 +208,10 @@ mod tests {
         {
             assert_eq!(foreign_report(&put, writer).is_some(), is_foreign, "{writer:?}");
             assert_eq!(foreign_creation(&put, writer).is_some(), is_foreign, "{writer:?}");
+        }
+        for other in [SESSIONS.to_owned(), format!("{SESSIONS}7"), format!("{report}/7")] {
+            let put = Op::Put { path: path(&other), data: Bytes::new() };
+            assert_eq!(foreign_report(&put, None), None);
         }
         // The numeric suffix would turn the owner's id in the name into that of another session.
         let numbered = create(&report, CreateMode::EphemeralSequential);

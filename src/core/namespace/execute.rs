@@ -250,7 +250,7 @@ impl<'a> Run<'a> {
             }
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
-                let write = (self.write_of_set(path)?, version);
+                let write = (self.write_of_set(), version);
                 let set = self.state.tree.set(path.clone(), data, write, who, self.at)?;
                 Ok(self.record_write(set))
             }
@@ -465,19 +465,22 @@ impl<'a> Run<'a> {
 
     /// Sets the data of a znode, and its TTL if `mode` has one, or creates it in `mode`.
     fn put(&mut self, path: &Path, data: &[u8], mode: CreateMode) -> Result<Outcome, OpError> {
-        let mut write = self.lasting_write(path)?.unwrap_or(DataWrite::Put);
         let who = &self.actor.who;
         let Frozen { tree, parameters, .. } = &mut *self.state;
-        if let Some(znode) = tree.get(path.as_str()) {
-            if let lifetime @ Lifetime::Ttl(ttl) = mode.lifetime() {
-                write = DataWrite::PutWithTtl(ttl);
+        let write = match mode.lifetime() {
+            lifetime @ Lifetime::Ttl(ttl) => {
                 // A TTL deletes the znode, so the write permission alone must not set one.
-                if znode.lifetime() != lifetime {
+                if tree.get(path.as_str()).is_some_and(|znode| znode.lifetime() != lifetime) {
                     tree.require_delete(path.as_str(), who)?;
                 }
+                DataWrite::PutWithTtl(ttl)
             }
-            let set = tree.set(path.clone(), Some(data), (write, None), who, self.at)?;
-            return Ok(self.record_write(set));
+            _ if self.is_lasting => DataWrite::Lasting,
+            _ => DataWrite::Put,
+        };
+        match tree.set(path.clone(), Some(data), (write, None), who, self.at) {
+            Err(OpError::NoNode { .. }) => {}
+            set => return Ok(self.record_write(set?)),
         }
         let budget =
             ParentBudget { nodes_left: self.nodes_left, path_bytes_used: self.parent_path_bytes };

@@ -221,6 +221,9 @@ impl Tree {
         // each step of a copy-on-write path.
         let znode = self.existing(&path)?;
         znode.require(path.as_str(), who, Rights::WRITE)?;
+        if write == DataWrite::Lasting && znode.owner.is_some() {
+            return Err(OpError::Ephemeral { path });
+        }
         znode.check_version(&path, version, who)?;
         let bytes = data.map_or(0, <[u8]>::len);
         let growth = bytes.saturating_sub(znode.data().len());

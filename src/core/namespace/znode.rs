@@ -198,9 +198,12 @@ impl Znode {
             DataWrite::Put if is_container && !Mutant::PutKeepsContainer.active() => {
                 attributes.set_lifetime(Lifetime::Unlimited, 0);
             }
-            DataWrite::Persistent => attributes.set_lifetime(Lifetime::Unlimited, 0),
+            DataWrite::SetAndKeep if old.is_transient() => {
+                attributes.set_lifetime(Lifetime::Unlimited, 0);
+            }
+            DataWrite::Lasting => attributes.set_lifetime(Lifetime::Unlimited, 0),
             DataWrite::PutWithTtl(ttl) => attributes.set_lifetime(Lifetime::Ttl(ttl), at.clock_us),
-            DataWrite::Set | DataWrite::Put => {}
+            DataWrite::Set | DataWrite::SetAndKeep | DataWrite::Put => {}
         }
         Value::new(path, attributes, data)
     }
@@ -447,10 +450,12 @@ impl Attributes {
 pub(super) enum DataWrite {
     /// Keeps the lifetime.
     Set,
-    /// Makes a container persistent.
+    /// Makes a transient container persistent.
+    SetAndKeep,
+    /// Makes any container persistent.
     Put,
-    /// Makes a container or a TTL znode persistent.
-    Persistent,
+    /// Makes a container or a TTL znode persistent, and is refused for an ephemeral one.
+    Lasting,
     /// Gives the znode this TTL.
     PutWithTtl(Duration),
 }

@@ -12,34 +12,21 @@
 use super::Run;
 use crate::{
     base::{
-        op::{Identities, OpError, Outcome, Rights, Stat},
+        op::{Identities, Outcome, Stat},
         path::Path,
     },
     core::namespace::znode::DataWrite,
 };
 
 impl Run<'_> {
-    /// Returns the kind of write that a set makes at `path`.
-    pub(super) fn write_of_set(&self, path: &Path) -> Result<DataWrite, OpError> {
-        if let Some(write) = self.lasting_write(path)? {
-            return Ok(write);
-        }
-        let keeps_container = !self.has_sets_of_recipe && self.must_keep_container(path);
-        Ok(if keeps_container { DataWrite::Persistent } else { DataWrite::Set })
-    }
-
-    /// Returns the kind of write for a value that must last, or `None` if the transaction does not
-    /// ask for that. Fails if the znode ends with a lease.
-    pub(super) fn lasting_write(&self, path: &Path) -> Result<Option<DataWrite>, OpError> {
-        if !self.is_lasting {
-            return Ok(None);
-        }
-        match self.state.tree.get(path.as_str()) {
-            Some(znode) if znode.owner.is_some() => {
-                znode.require(path.as_str(), &self.actor.who, Rights::WRITE)?;
-                Err(OpError::Ephemeral { path: path.clone() })
-            }
-            _ => Ok(Some(DataWrite::Persistent)),
+    /// Returns the kind of write that this transaction's sets make.
+    pub(super) fn write_of_set(&self) -> DataWrite {
+        if self.is_lasting {
+            DataWrite::Lasting
+        } else if self.at.rules.keeps_written_containers && !self.has_sets_of_recipe {
+            DataWrite::SetAndKeep
+        } else {
+            DataWrite::Set
         }
     }
 
@@ -49,21 +36,17 @@ impl Run<'_> {
     /// The znode's data is written again, because the history and the watches know a change of the
     /// lifetime only as a part of such a write.
     pub(super) fn keep_container(&mut self, path: &Path) -> Option<Stat> {
-        if !self.must_keep_container(path) {
+        let znode = self.state.tree.get(path.as_str())?;
+        if !self.at.rules.keeps_written_containers || !znode.is_transient() {
             return None;
         }
-        let value = self.state.tree.get(path.as_str())?.value.clone();
-        let write = (DataWrite::Persistent, None);
+        let value = znode.value.clone();
+        let write = (DataWrite::SetAndKeep, None);
         let who = Identities::superuser();
         let set = self.state.tree.set(path.clone(), value.payload(), write, &who, self.at);
         match self.record_write(set.expect("no ACL or quota refuses a superuser the same data")) {
             Outcome::Set { stat } => Some(stat),
             _ => None,
         }
-    }
-
-    fn must_keep_container(&self, path: &Path) -> bool {
-        self.at.rules.keeps_written_containers
-            && self.state.tree.get(path.as_str()).is_some_and(|znode| znode.is_transient())
     }
 }
