@@ -106,6 +106,14 @@ pub(crate) fn unlock(file: &File) -> io::Result<()> {
 
 /// Returns whether the system reports that no directory has an entry for `file`.
 pub(crate) fn lacks_links(file: &File) -> bool {
+    // Once a file's times have been read, Linux gives its next write a precise time, and so updates
+    // the inode. `fstat` always reads them, but old kernels and some sandboxes refuse `statx`.
+    #[cfg(target_os = "linux")]
+    if let Ok(stat) =
+        rustix::fs::statx(file, "", rustix::fs::AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::NLINK)
+    {
+        return stat.stx_nlink == 0;
+    }
     rustix::fs::fstat(file).is_ok_and(|stat| stat.st_nlink == 0)
 }
 
@@ -232,5 +240,24 @@ mod tests {
         // A system without `fadvise` causes no error, but a failure of the disk does.
         ignore_unsupported(Err(Errno::NOSYS)).expect("the cache stays as it is");
         ignore_unsupported(Err(Errno::IO)).expect_err("the disk says something else");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_check_of_the_links_does_not_make_the_next_write_update_the_inode() {
+        let [file, other] = [(); 2].map(|()| tempfile::tempfile().unwrap());
+        let write = |file: &File| file.write_all_at(b"x", 0).unwrap();
+        let modified = |file: &File| file.metadata().unwrap().modified().unwrap();
+        // Reading the time of `file` would disturb it, so `other` shows the time that it had.
+        let keeps_time = |between: &dyn Fn()| {
+            // The coarse clock may tick during an attempt.
+            (0..1_000).any(|_| {
+                [&file, &other, &file].into_iter().for_each(write);
+                between();
+                write(&file);
+                modified(&file) == modified(&other)
+            })
+        };
+        assert_eq!(keeps_time(&|| assert!(lacks_links(&file))), keeps_time(&|| {}));
     }
 }
