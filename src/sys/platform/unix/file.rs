@@ -251,12 +251,17 @@ mod tests {
         // Reading the time of `file` would disturb it, so `other` shows the time that it had.
         let keeps_time = |between: &dyn Fn()| {
             // The coarse clock may tick during an attempt.
-            (0..1_000).any(|_| {
-                [&file, &other, &file].into_iter().for_each(write);
+            for _ in 0..1_000 {
+                write(&file);
+                write(&other);
+                write(&file);
                 between();
                 write(&file);
-                modified(&file) == modified(&other)
-            })
+                if modified(&file) == modified(&other) {
+                    return true;
+                }
+            }
+            false
         };
         assert_eq!(keeps_time(&|| assert!(lacks_links(&file))), keeps_time(&|| {}));
     }
