@@ -5,8 +5,7 @@ use std::io::IoSlice;
 use super::{
     ClusterSecret,
     hello::{HELLO_BYTES, Hello, WELCOME_BYTES, Welcome},
-    noise::{self, Prologue},
-    plain_proof,
+    noise::Prologue,
     secret::{SECRET_BYTES_MIN, challenge},
 };
 
@@ -21,9 +20,6 @@ pub(crate) fn read_handshake(data: &[u8]) {
     let _ = Hello::decode(&hello);
     let Some((&challenge, rest)) = rest.split_first_chunk() else { return };
     let secret = secret(7);
-    let proof = rest.first_chunk().map(|proof| secret.check(&hello, &challenge, proof));
-    assert!(!matches!(proof, Some(Ok(()))), "a proof without the secret was accepted");
-
     let prologue = Prologue { hello, challenge };
     let welcome = [0; WELCOME_BYTES];
     let answer = |offer| prologue.answer(&secret, offer, &welcome).expect("there is entropy");
@@ -47,14 +43,12 @@ pub(crate) fn read_handshake(data: &[u8]) {
     assert!(data[..taken].starts_with(&content), "a forged record was accepted");
 }
 
-/// Returns a handshake of each kind, with another secret than that of [`read_handshake`].
+/// Returns a handshake with another secret than that of [`read_handshake`].
 pub(crate) fn handshake_seeds() -> Vec<Vec<u8>> {
     let hello = [7; HELLO_BYTES];
-    let [plain, challenge] = [plain_proof::CHALLENGE_MAGIC, noise::CHALLENGE_MAGIC]
-        .map(|magic| challenge(magic).expect("there is entropy"));
-    let proof = secret(8).prove(&hello, &plain).expect("there is entropy");
+    let challenge = challenge().expect("there is entropy");
     let (offer, _) = Prologue { hello, challenge }.offer(&secret(8)).expect("there is entropy");
-    vec![[&hello[..], &plain, &proof].concat(), [&hello[..], &challenge, &offer].concat()]
+    vec![[&hello[..], &challenge, &offer].concat()]
 }
 
 fn secret(byte: u8) -> ClusterSecret {

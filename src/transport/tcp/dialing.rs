@@ -10,12 +10,14 @@ use thiserror::Error;
 
 use super::{
     hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
-    noise::{self, ANSWER_BYTES, Offered, Prologue},
+    noise::{ANSWER_BYTES, Offered, Prologue},
     options::TcpOptions,
-    plain_proof::{self, HMAC_BYTES, Transcript},
-    secret::CHALLENGE_BYTES,
+    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC},
 };
-use crate::{base::id::NodeId, sys::net::Stream};
+use crate::{
+    base::{id::NodeId, release::Release},
+    sys::net::Stream,
+};
 
 /// A handshake whose hello was sent. It times out at `until`.
 #[derive(Debug)]
@@ -25,16 +27,9 @@ pub(crate) struct OutboundHandshake {
     /// The hello as it was sent. The proof of the secret covers these bytes.
     hello: [u8; HELLO_BYTES],
     /// Set once the peer's challenge is answered.
-    sent_proof: Option<SentProof>,
+    offered: Option<Box<Offered>>,
     /// The bytes of the peer's current message that have arrived so far.
     received: Vec<u8>,
-}
-
-/// The state with which the responder's own proof is checked.
-#[derive(Debug)]
-enum SentProof {
-    Noise(Box<Offered>),
-    Plain(Transcript),
 }
 
 impl OutboundHandshake {
@@ -65,7 +60,7 @@ impl OutboundHandshake {
         let dialing =
             if options.streams.is_some() { options.connect_timeout } else { Duration::ZERO };
         let until = now.saturating_add(options.handshake_timeout + dialing);
-        Ok(Self { stream, until, hello, sent_proof: None, received: Vec::new() })
+        Ok(Self { stream, until, hello, offered: None, received: Vec::new() })
     }
 
     /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
@@ -80,7 +75,7 @@ impl OutboundHandshake {
     ) -> Result<Option<Welcome>, DialFault> {
         let Self { stream, received, .. } = self;
         // The first four bytes tell a challenge from a welcome.
-        match fill(stream, received, noise::CHALLENGE_MAGIC.len()) {
+        match fill(stream, received, CHALLENGE_MAGIC.len()) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
             Err(error) if received.is_empty() => {
@@ -89,27 +84,20 @@ impl OutboundHandshake {
             Err(error) => return Err(error.into()),
         }
 
+        if received.starts_with(OUTDATED_CHALLENGE_MAGIC) {
+            return Err(DialFault::Outdated);
+        }
+
         // A peer that requires a secret sends a challenge before its welcome.
-        let is_noise = received.starts_with(noise::CHALLENGE_MAGIC);
-        let is_challenge = is_noise || received.starts_with(plain_proof::CHALLENGE_MAGIC);
-        if self.sent_proof.is_none() && is_challenge {
+        if self.offered.is_none() && received.starts_with(CHALLENGE_MAGIC) {
             let secret = options.secret.as_ref().ok_or(DialFault::NoSecret)?;
             if !fill(stream, received, CHALLENGE_BYTES)? {
                 return Ok(None);
             }
             if let Some(&challenge) = received.first_chunk() {
-                let hello = self.hello;
-                self.sent_proof = Some(if is_noise {
-                    let (offer, offered) = Prologue { hello, challenge }.offer(secret)?;
-                    stream.write_all(&offer)?;
-                    SentProof::Noise(Box::new(offered))
-                } else {
-                    // This proof covers the hello, which asks for Noise. Only a peer of 0.9 accepts
-                    // it, so nobody can use it to make a later one do without encryption.
-                    let proof = secret.prove(&hello, &challenge)?;
-                    stream.write_all(&proof)?;
-                    SentProof::Plain(Transcript { hello, challenge, proof })
-                });
+                let (offer, offered) = Prologue { hello: self.hello, challenge }.offer(secret)?;
+                stream.write_all(&offer)?;
+                self.offered = Some(Box::new(offered));
             }
             received.clear();
         }
@@ -126,25 +114,19 @@ impl OutboundHandshake {
 
         // Authentication is mutual: the bytes after the welcome prove that the peer has the secret
         // too.
-        let proof_bytes = match self.sent_proof {
-            Some(SentProof::Noise(_)) => ANSWER_BYTES,
-            Some(SentProof::Plain(_)) => HMAC_BYTES,
-            None => 0,
-        };
+        let proof_bytes = if self.offered.is_some() { ANSWER_BYTES } else { 0 };
         if !fill(stream, received, WELCOME_BYTES + proof_bytes)? {
             return Ok(None);
         }
         let (encoded, proof) = received.split_at(WELCOME_BYTES);
-        let Some(secret) = &options.secret else { return Ok(Some(welcome)) };
-        match self.sent_proof.take() {
-            Some(SentProof::Noise(offered)) => {
+        match self.offered.take() {
+            Some(offered) => {
                 stream.seal(offered.finish(encoded, proof).ok_or(DialFault::Unproven)?);
             }
-            Some(SentProof::Plain(sent)) if secret.verify_welcome(&sent, encoded, proof) => {}
             // The peer sent no challenge, and so has not proven the secret. `accept_unproven`
             // allows that while a running cluster introduces a secret.
-            None if options.accept_unproven => {}
-            _ => return Err(DialFault::Unproven),
+            None if options.secret.is_none() || options.accept_unproven => {}
+            None => return Err(DialFault::Unproven),
         }
         Ok(Some(welcome))
     }
@@ -185,6 +167,8 @@ pub(crate) enum DialFault {
     NoSecret,
     #[error("the peer did not authenticate with the cluster secret")]
     Unproven,
+    #[error("the peer runs a release before {0}: upgrade it to {0} first", Release::FLOOR)]
+    Outdated,
     #[error(
         "connection closed without a handshake response: check that members listen on this port"
     )]
@@ -205,7 +189,10 @@ impl DialFault {
     /// That includes `Clear`, the refusal of a connection without TLS.
     pub(super) fn is_authentication(&self) -> bool {
         use TcpRefusal::{Clear, Unproven};
-        matches!(self, Self::NoSecret | Self::Unproven | Self::Refused(Unproven | Clear))
+        matches!(
+            self,
+            Self::NoSecret | Self::Unproven | Self::Outdated | Self::Refused(Unproven | Clear)
+        )
     }
 
     /// Classifies an error that occurred before the peer had sent anything.
@@ -222,3 +209,6 @@ impl DialFault {
         }
     }
 }
+
+/// The magic of the challenge of a release before 0.10, whose proof encrypts nothing.
+const OUTDATED_CHALLENGE_MAGIC: &[u8; 4] = b"QRTC";

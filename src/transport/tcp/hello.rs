@@ -19,19 +19,10 @@ pub(crate) struct Hello {
     /// Whether the responder may send frames back on this connection, as it does if it has no
     /// address for the initiator.
     pub(crate) accepts_frames: bool,
-    /// The proof of a secret that the initiator can give, if it has one.
-    pub(crate) proof: Option<Proof>,
+    /// Whether the initiator can prove a secret.
+    pub(crate) has_secret: bool,
     /// Whether the initiator is a member rather than a remote client.
     pub(crate) is_member: bool,
-}
-
-/// A way to prove a secret.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Proof {
-    /// The HMACs of release 0.9, after which the connection is not encrypted.
-    Plain,
-    /// The Noise handshake. A responder of 0.9 asks for the plain proof instead.
-    Noise,
 }
 
 impl Hello {
@@ -51,6 +42,11 @@ impl Hello {
     pub(super) fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, TcpRefusal> {
         let mut rest = verified_body(bytes, HELLO_MAGIC)?;
         let flags = rest.get_u16_le();
+        let has_secret = flags & FLAG_HAS_SECRET != 0;
+        // A release before 0.10 offers a proof after which nothing is encrypted.
+        if has_secret && flags & FLAG_NOISE == 0 {
+            return Err(TcpRefusal::Unproven);
+        }
         let mut cluster = [0; 16];
         rest.copy_to_slice(&mut cluster);
         let from = NodeId::new(rest.get_u64_le()).ok_or(TcpRefusal::Garbage)?;
@@ -61,11 +57,7 @@ impl Hello {
             from,
             to,
             accepts_frames: flags & FLAG_ACCEPTS_FRAMES != 0,
-            proof: (flags & FLAG_HAS_SECRET != 0).then_some(if flags & FLAG_NOISE != 0 {
-                Proof::Noise
-            } else {
-                Proof::Plain
-            }),
+            has_secret,
             is_member: flags & FLAG_CLIENT == 0,
         })
     }
@@ -75,11 +67,9 @@ impl Hello {
         if self.accepts_frames {
             flags |= FLAG_ACCEPTS_FRAMES;
         }
-        flags |= match self.proof {
-            None => 0,
-            Some(Proof::Plain) => FLAG_HAS_SECRET,
-            Some(Proof::Noise) => FLAG_HAS_SECRET | FLAG_NOISE,
-        };
+        if self.has_secret {
+            flags |= FLAG_HAS_SECRET | FLAG_NOISE;
+        }
         if !self.is_member {
             flags |= FLAG_CLIENT;
         }
@@ -274,7 +264,7 @@ pub(super) fn write_checksum(bytes: &mut [u8]) {
 }
 
 /// Verifies the magic, version and checksum, and returns the bytes after the version.
-pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], TcpRefusal> {
+fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], TcpRefusal> {
     let (head, tail) = bytes.split_at(bytes.len() - 4);
     if head[..4] != magic[..] {
         return Err(TcpRefusal::Garbage);
@@ -316,7 +306,7 @@ mod tests {
             from: node(1),
             to: node(2),
             accepts_frames: true,
-            proof: Some(Proof::Noise),
+            has_secret: true,
             is_member: true,
         }
     }
@@ -325,7 +315,7 @@ mod tests {
     fn round_trips() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
         let of_client =
-            Hello { is_member: false, accepts_frames: false, proof: Some(Proof::Plain), ..hello() };
+            Hello { is_member: false, accepts_frames: false, has_secret: false, ..hello() };
         assert_eq!(Hello::decode(&of_client.encode()), Ok(of_client));
         for verdict in [Ok(()), Err(TcpRefusal::OtherCluster), Err(TcpRefusal::Full)] {
             let welcome = Welcome { from: node(9), verdict };

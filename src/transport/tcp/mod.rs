@@ -43,7 +43,6 @@ mod network;
 mod noise;
 mod options;
 mod outbound;
-mod plain_proof;
 mod probes;
 mod refused;
 mod remote_connections;

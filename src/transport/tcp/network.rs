@@ -327,8 +327,8 @@ impl Network {
         }));
         if !names.is_empty() {
             warnings.push(format!(
-                "some connections are not encrypted, because the other end runs release 0.9 or has \
-                 no credentials: {}. Upgrade those, and give them the secret or certificates",
+                "some connections are not encrypted, because the other end has no credentials: {}. \
+                 Give those the secret or certificates",
                 names.join(", ")
             ));
         }

@@ -5,7 +5,6 @@
 
 use std::io;
 
-use hmac::Mac as _;
 use snow::HandshakeState;
 
 use super::{
@@ -57,8 +56,7 @@ impl Prologue {
         secret: &ClusterSecret,
         build: fn(snow::Builder<'_>) -> Result<HandshakeState, snow::Error>,
     ) -> io::Result<HandshakeState> {
-        // Noise needs a key of exactly 32 bytes.
-        let key = secret.hmac(&[b"quorate encrypts"]).finalize().into_bytes().into();
+        let key = secret.key();
         let prologue = [&self.hello[..], &self.challenge].concat();
         let begin =
             || build(snow::Builder::new(PROTOCOL.parse()?).psk(0, &key)?.prologue(&prologue)?);
@@ -80,8 +78,6 @@ impl Offered {
 }
 
 const PROTOCOL: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
-/// The magic of a challenge that asks for an offer.
-pub(super) const CHALLENGE_MAGIC: &[u8; 4] = b"QRTN";
 const PUBLIC_KEY_BYTES: usize = 32;
 pub(super) const OFFER_BYTES: usize = PUBLIC_KEY_BYTES + TAG_BYTES;
 pub(super) const ANSWER_BYTES: usize = PUBLIC_KEY_BYTES + WELCOME_BYTES + TAG_BYTES;

@@ -10,11 +10,7 @@ use std::{
 use slog::Logger;
 use thiserror::Error;
 
-use super::{
-    Streams,
-    hello::{Hello, Proof},
-    secret::ClusterSecret,
-};
+use super::{Streams, hello::Hello, secret::ClusterSecret};
 use crate::{base::id::NodeId, core::wire::FRAME_BYTES_MAX};
 
 /// The limits, timeouts, authentication and logger of a [`TcpTransport`](super::TcpTransport).
@@ -174,11 +170,6 @@ impl TcpOptions {
 
     pub(super) fn has_credentials(&self) -> bool {
         self.secret.is_some() || self.has_certificates()
-    }
-
-    /// Returns the proof that the hellos of outgoing connections offer.
-    pub(super) fn proof(&self) -> Option<Proof> {
-        self.secret.as_ref().map(|_| Proof::Noise)
     }
 
     pub(crate) fn has_certificates(&self) -> bool {

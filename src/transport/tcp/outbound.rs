@@ -47,7 +47,7 @@ use super::{
     status::PeerStatus,
 };
 use crate::{
-    base::{id::NodeId, time::doubled},
+    base::{id::NodeId, release::Release, time::doubled},
     sys::net::Stream,
 };
 
@@ -199,7 +199,10 @@ impl Peer {
 
         // Only a member whose release has no discovery takes the request for a misdirected one.
         if let Some(member) = self.other_member {
-            let why = format!("member {member} runs a release before 0.9: upgrade it to 0.9 first");
+            let floor = Release::FLOOR;
+            let why = format!(
+                "member {member} runs a release before {floor}: upgrade it to {floor} first"
+            );
             return Some(Err(ProbeError { why, is_running: true }));
         }
         let why =
@@ -413,7 +416,7 @@ impl Peer {
             to: self.status.peer,
             // This side reads returned frames.
             accepts_frames: true,
-            proof: local.options.proof(),
+            has_secret: local.options.secret.is_some(),
             is_member: true,
         };
         let handshake =

@@ -8,14 +8,16 @@ use std::io::{self, Write as _};
 
 use super::{
     dialing::fill,
-    hello::{HELLO_BYTES, Hello, Proof, TcpRefusal, WELCOME_BYTES, Welcome},
+    hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
     network::LocalContext,
-    noise::{self, OFFER_BYTES, Prologue},
+    noise::{OFFER_BYTES, Prologue},
     options::TcpOptions,
-    plain_proof::{self, PROOF_BYTES, Transcript},
-    secret::{CHALLENGE_BYTES, ClusterSecret, challenge},
+    secret::{CHALLENGE_BYTES, challenge},
 };
-use crate::sys::net::{Sealed, Stream};
+use crate::{
+    base::release::Release,
+    sys::net::{Sealed, Stream},
+};
 
 /// The state of an incoming handshake.
 #[derive(Debug, Default)]
@@ -24,8 +26,8 @@ pub(super) struct Responder {
     hello: Vec<u8>,
     /// The challenge, once it has been sent.
     challenge: Option<[u8; CHALLENGE_BYTES]>,
-    /// The bytes of the proof that have arrived so far.
-    proof: Vec<u8>,
+    /// The bytes of the offer that have arrived so far.
+    offer: Vec<u8>,
 }
 
 /// A handshake that ends with a welcome, if the connection is admitted.
@@ -86,7 +88,14 @@ impl Responder {
         }
         fill(stream, &mut self.hello, HELLO_BYTES)?;
         let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
-        let hello = Hello::decode(bytes)?;
+        let hello = Hello::decode(bytes).map_err(|refusal| match refusal {
+            TcpRefusal::Unproven => {
+                let claimed =
+                    format!("a release before {0}: upgrade it to {0} first", Release::FLOOR);
+                Rejection { claimed, ..refusal.into() }
+            }
+            _ => refusal.into(),
+        })?;
         // The hello must be meant for this cluster and this member, unless it is a discovery
         // request, which has a placeholder as its receiver, or comes from a client.
         let checked = hello.check(local.cluster, local.id, local.discovery_receiver());
@@ -113,64 +122,45 @@ impl Responder {
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
         // No proof is needed if this member has no secret, or accepts peers that have none yet
         // while the cluster introduces one.
-        if options.secret.is_none() || (hello.proof.is_none() && options.accept_unproven) {
+        if options.secret.is_none() || (!hello.has_secret && options.accept_unproven) {
             check_unproven_client(hello, stream, options)?;
             let has_member_credentials = has_member_certificate(stream, options) == Some(true);
             let reply = welcome.to_vec();
             return Ok(Some(Acceptance { reply, sealed: None, has_member_credentials }));
         }
-        // The hello alone decides the kind of proof, and every proof covers the hello. So an
-        // initiator that asks for Noise cannot be made to do without it.
-        let (magic, proof_bytes) = match hello.proof {
-            Some(Proof::Noise) => (noise::CHALLENGE_MAGIC, OFFER_BYTES),
-            Some(Proof::Plain) => (plain_proof::CHALLENGE_MAGIC, PROOF_BYTES),
-            None => return Err(Rejection::of(hello, TcpRefusal::Unproven)),
-        };
+        if !hello.has_secret {
+            return Err(Rejection::of(hello, TcpRefusal::Unproven));
+        }
         let challenge = match self.challenge {
             Some(challenge) => challenge,
             None => {
-                let challenge = challenge(magic)?;
+                let challenge = challenge()?;
                 // This cannot block, because the send buffer of a new socket has room for the
                 // challenge.
                 stream.write_all(&challenge)?;
                 *self.challenge.insert(challenge)
             }
         };
-        if !fill(stream, &mut self.proof, proof_bytes)? {
-            return Ok(None);
-        }
+        fill(stream, &mut self.offer, OFFER_BYTES)?;
+        let Some(offer) = self.offer.first_chunk() else { return Ok(None) };
 
         let encoded = *self.hello.first_chunk().expect("the hello has been read");
         let prologue = Prologue { hello: encoded, challenge };
         // Several secrets are accepted during a rotation, and for clients. The proof covers the
         // hello, so that of a client cannot be reused for a member.
         for secret in options.secrets_for(hello) {
-            if let Some((proof, sealed)) = self.check_proof(&prologue, secret, &welcome)? {
+            if let Some((answer, sealed)) = prologue.answer(secret, offer, &welcome)? {
                 let has_member_credentials = options.is_member_secret(secret)
                     && has_member_certificate(stream, options) != Some(false);
-                let reply = [&welcome[..], &proof].concat();
-                return Ok(Some(Acceptance { reply, sealed, has_member_credentials }));
+                let reply = [&welcome[..], &answer].concat();
+                return Ok(Some(Acceptance {
+                    reply,
+                    sealed: Some(sealed),
+                    has_member_credentials,
+                }));
             }
         }
         Err(Rejection::of(hello, TcpRefusal::Unproven))
-    }
-
-    /// If the complete proof is one of `secret`, returns this side's proof, and any keys.
-    fn check_proof(
-        &self,
-        prologue: &Prologue,
-        secret: &ClusterSecret,
-        welcome: &[u8; WELCOME_BYTES],
-    ) -> io::Result<Option<(Vec<u8>, Option<Sealed>)>> {
-        let Prologue { hello, challenge } = *prologue;
-        if challenge.starts_with(noise::CHALLENGE_MAGIC) {
-            let offer = self.proof.first_chunk().expect("the offer has been read");
-            let answered = prologue.answer(secret, offer, welcome)?;
-            return Ok(answered.map(|(answer, sealed)| (answer.to_vec(), Some(sealed))));
-        }
-        let proof = *self.proof.first_chunk().expect("the proof has been read");
-        let sign = |()| secret.sign_welcome(&Transcript { hello, challenge, proof }, welcome);
-        Ok(secret.check(&hello, &challenge, &proof).ok().map(sign).map(|mac| (mac, None)))
     }
 }
 

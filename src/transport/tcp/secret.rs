@@ -2,7 +2,8 @@
 
 use std::{fmt, io, path::Path};
 
-use hmac::{Hmac, KeyInit as _, Mac};
+use bytes::BufMut as _;
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
 use super::{
@@ -55,10 +56,10 @@ impl ClusterSecret {
         self.0 == other.0
     }
 
-    /// Returns the HMAC of the concatenation of `parts`, keyed with this secret.
-    pub(super) fn hmac(&self, parts: &[&[u8]]) -> Hmac<Sha256> {
-        let mac = Hmac::new_from_slice(&self.0).expect("HMAC takes a key of any length");
-        parts.iter().fold(mac, Mac::chain_update)
+    /// Derives the pre-shared key of Noise, which must have exactly 32 bytes.
+    pub(super) fn key(&self) -> [u8; 32] {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes a key of any length");
+        mac.chain_update(b"quorate encrypts").finalize().into_bytes().into()
     }
 }
 
@@ -96,31 +97,23 @@ fn read_file(path: &Path) -> Result<Vec<u8>, TcpError> {
         .map_err(|source| TcpError::SecretFile { path: path_to_show(path), source })
 }
 
-/// Generates a challenge with a fresh nonce. `magic` names the kind of proof that it asks for.
-pub(super) fn challenge(magic: &[u8; 4]) -> io::Result<[u8; CHALLENGE_BYTES]> {
+/// Generates a challenge with a fresh nonce.
+pub(super) fn challenge() -> io::Result<[u8; CHALLENGE_BYTES]> {
+    let nonce = crate::sys::random::bytes::<32>().map_err(io::Error::other)?;
     let mut challenge = [0; CHALLENGE_BYTES];
-    challenge[..HEAD_BYTES].copy_from_slice(&new_head(magic)?);
+    let mut out = &mut challenge[..];
+    out.put_slice(CHALLENGE_MAGIC);
+    out.put_u16_le(STREAM_VERSION);
+    out.put_u16_le(0);
+    out.put_slice(&nonce);
     write_checksum(&mut challenge);
     Ok(challenge)
 }
 
-/// Returns the magic, the version and a fresh nonce.
-pub(super) fn new_head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
-    let mut head = [0; HEAD_BYTES];
-    head[..4].copy_from_slice(magic);
-    head[4..6].copy_from_slice(&STREAM_VERSION.to_le_bytes());
-    // Two zero bytes precede the nonce.
-    let nonce = crate::sys::random::bytes::<{ HEAD_BYTES - 8 }>().map_err(io::Error::other)?;
-    head[8..].copy_from_slice(&nonce);
-    Ok(head)
-}
-
 /// The minimum length of a secret, which gives a random one 128 bits.
 pub(super) const SECRET_BYTES_MIN: usize = 16;
-/// The last 4 bytes of a challenge are the checksum.
-pub(super) const CHALLENGE_BYTES: usize = HEAD_BYTES + 4;
-/// The size of the start of a challenge: the magic, the version, two zeros and the nonce.
-pub(super) const HEAD_BYTES: usize = 40;
+pub(super) const CHALLENGE_BYTES: usize = 44;
+pub(super) const CHALLENGE_MAGIC: &[u8; 4] = b"QRTN";
 
 #[cfg(test)]
 mod tests {

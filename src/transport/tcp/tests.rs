@@ -148,10 +148,11 @@ fn the_close_of_a_connection_is_reported_to_the_inbox() {
     until("the close is reported", || b.arrived.inbox.take_disconnected() == [node(1)]);
 }
 
-/// The initiator of a handshake as release 0.9 makes it, driven step by step by the test.
+/// The initiator of a handshake, driven step by step by the test.
 struct Initiator {
     stream: TcpStream,
     hello: [u8; hello::HELLO_BYTES],
+    sealed: Option<crate::sys::net::Sealed>,
 }
 
 impl Initiator {
@@ -164,12 +165,12 @@ impl Initiator {
 
     fn start_on(mut stream: TcpStream, to: NodeId, is_member: bool) -> Self {
         let (cluster, from) = (cluster(), node(77));
-        let proof = Some(hello::Proof::Plain);
         let hello =
-            hello::Hello { cluster, from, to, accepts_frames: false, proof, is_member }.encode();
+            hello::Hello { cluster, from, to, accepts_frames: false, has_secret: true, is_member }
+                .encode();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello).unwrap();
-        Self { stream, hello }
+        Self { stream, hello, sealed: None }
     }
 
     /// Connects to `member` as a remote client.
@@ -181,28 +182,36 @@ impl Initiator {
     fn is_challenged(&self) -> bool {
         let mut magic = [0; 4];
         self.stream.peek(&mut magic).unwrap();
-        magic == *plain_proof::CHALLENGE_MAGIC
+        magic == *secret::CHALLENGE_MAGIC
     }
 
     /// Answers the challenge, and checks that a welcome proves the same secret.
     fn finish(&mut self, secret: &ClusterSecret) -> Result<(), TcpRefusal> {
-        // The messages of the handshake so far. The member follows its welcome with an HMAC over
-        // them, which proves that it knows the secret too.
-        let mut transcript = None;
+        let mut offered = None;
         if self.is_challenged() {
             let mut challenge = [0; secret::CHALLENGE_BYTES];
             self.stream.read_exact(&mut challenge).unwrap();
-            let proof = secret.prove(&self.hello, &challenge).unwrap();
-            self.stream.write_all(&proof).unwrap();
-            transcript = Some(plain_proof::Transcript { hello: self.hello, challenge, proof });
+            let prologue = noise::Prologue { hello: self.hello, challenge };
+            let (offer, state) = prologue.offer(secret).unwrap();
+            self.stream.write_all(&offer).unwrap();
+            offered = Some(state);
         }
         let mut welcome = [0; hello::WELCOME_BYTES];
         self.stream.read_exact(&mut welcome).unwrap();
         hello::Welcome::decode(&welcome).unwrap().verdict?;
-        let mut sum = [0; plain_proof::HMAC_BYTES];
-        self.stream.read_exact(&mut sum).unwrap();
-        assert!(secret.verify_welcome(&transcript.unwrap(), &welcome, &sum));
+        let mut answer = [0; noise::ANSWER_BYTES];
+        self.stream.read_exact(&mut answer).unwrap();
+        self.sealed = Some(offered.unwrap().finish(&welcome, &answer).unwrap());
         Ok(())
+    }
+
+    /// Sends a small frame after the handshake.
+    fn send(&mut self, frame: &[u8]) {
+        let bytes = [&frames::prefix_of(frame.len())[..], frame].concat();
+        let sealed = self.sealed.as_mut().unwrap();
+        let written = sealed.write(&mut self.stream, &[std::io::IoSlice::new(&bytes)]).unwrap();
+        assert_eq!(written, bytes.len());
+        sealed.flush(&mut self.stream).unwrap();
     }
 }
 

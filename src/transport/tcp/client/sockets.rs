@@ -311,7 +311,7 @@ fn client_hello(options: &TcpOptions) -> Hello {
         to: ANY_NODE,
         // This flag applies only to connections between members.
         accepts_frames: false,
-        proof: options.proof(),
+        has_secret: options.secret.is_some(),
         is_member: false,
     }
 }

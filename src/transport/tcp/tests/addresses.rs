@@ -148,7 +148,7 @@ fn connect_as_second(first: &Member, ip: [u8; 4]) -> TcpStream {
         from: node(2),
         to: node(1),
         accepts_frames: false,
-        proof: None,
+        has_secret: false,
         is_member: true,
     };
     let mut stream = testkit::ports::connect_from(ip, first.transport.local_addr());

@@ -397,8 +397,7 @@ fn logins_beyond_the_limit_add_no_identity_and_remove_none() {
         let what = ClientPayload::Login { user, password: Password::new("pw".into()) };
         ClientMessage { number: 0, what }.put(&mut frame);
     }
-    client.stream.write_all(&frames::prefix_of(frame.len())).unwrap();
-    client.stream.write_all(&frame).unwrap();
+    client.send(&frame);
 
     let mut counts = Vec::new();
     until("every login has been passed on", || {

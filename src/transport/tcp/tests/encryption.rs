@@ -4,8 +4,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener};
 
 use super::{
     authentication::secret,
-    hello::{HELLO_BYTES, Hello, Proof, Welcome},
-    secret::CHALLENGE_BYTES,
+    hello::{HELLO_BYTES, Welcome},
     *,
 };
 use crate::driver::Transport as _;
@@ -70,53 +69,45 @@ fn frames_of_any_size_arrive_in_order_and_cannot_be_read_on_the_way() {
 }
 
 #[test]
-fn nobody_makes_two_members_fall_back_to_the_proof_of_0_9() {
-    for changes_hello in [false, true] {
-        let (a, b) = (member(1, secret(SECRET)), member(2, secret(SECRET)));
-        let (mut near, mut hello) = intercept(&a);
-        if changes_hello {
-            hello = Hello { proof: Some(Proof::Plain), ..Hello::decode(&hello).unwrap() }.encode();
-        }
-        let mut far = dial(b.transport.local_addr(), &hello);
-        let mut challenge: [u8; CHALLENGE_BYTES] = read(&mut far);
-        challenge[..4].copy_from_slice(plain_proof::CHALLENGE_MAGIC);
-        hello::write_checksum(&mut challenge);
-        near.write_all(&challenge).unwrap();
-        far.write_all(&read::<{ plain_proof::PROOF_BYTES }>(&mut near)).unwrap();
-        assert_eq!(Welcome::decode(&read(&mut far)).unwrap().verdict, Err(TcpRefusal::Unproven));
+fn the_unencrypted_proof_of_earlier_releases_is_refused_in_both_directions() {
+    let logged = testkit::log::LogCapture::default();
+    // Even a member that admits peers without any secret must not use its secret without keys.
+    let changing = TcpOptions { accept_unproven: true, ..secret(SECRET) };
+    let a = member(1, changing.clone());
+    let b = member(2, TcpOptions { logger: logged.logger(), ..changing });
+    let (mut near, mut hello) = intercept(&a);
 
-        // A forged welcome does not convince the initiator either.
-        let welcome = Welcome { from: node(2), verdict: Ok(()) }.encode();
-        near.write_all(&[&welcome[..], &[0; plain_proof::HMAC_BYTES]].concat()).unwrap();
-        assert_eq!(near.read(&mut [0]).unwrap(), 0);
-        assert_eq!(a.peer(2).connections, 0);
-    }
+    // Those releases lack flag 8, and have another magic in their challenge.
+    hello[6] &= !8;
+    hello::write_checksum(&mut hello);
+    let mut far = dial(b.transport.local_addr(), &hello);
+    assert_eq!(Welcome::decode(&read(&mut far)).unwrap().verdict, Err(TcpRefusal::Unproven));
+    until("the remedy is logged", || logged.text().contains("upgrade it to 0.10 first"));
+
+    near.write_all(b"QRTC").unwrap();
+    assert_eq!(near.read(&mut [0]).unwrap(), 0);
+    until("the failure has the remedy", || {
+        a.peer(2).last_failure.is_some_and(|why| why.contains("upgrade it to 0.10 first"))
+    });
 }
 
 #[test]
-fn connections_with_0_9_are_named_in_a_warning_while_they_last() {
-    let key = ClusterSecret::new(SECRET).unwrap();
-    let own = member(1, secret(SECRET));
-    let (mut outgoing, hello) = intercept(&own);
-    let challenge = secret::challenge(plain_proof::CHALLENGE_MAGIC).unwrap();
-    outgoing.write_all(&challenge).unwrap();
-    let transcript = plain_proof::Transcript { hello, challenge, proof: read(&mut outgoing) };
-    let welcome = Welcome { from: node(2), verdict: Ok(()) }.encode();
-    outgoing.write_all(&[&welcome[..], &key.sign_welcome(&transcript, &welcome)].concat()).unwrap();
-    let mut incoming =
-        [Initiator::start(&own, node(1), true), Initiator::client(&own), Initiator::client(&own)];
-    for initiator in &mut incoming {
-        assert_eq!(initiator.finish(&key), Ok(()));
-    }
+fn unencrypted_connections_are_named_in_a_warning_while_they_last() {
+    let own = member(1, TcpOptions { accept_unproven: true, ..secret(SECRET) });
+    let (dialed, dialing) = (member(2, patient()), member(3, patient()));
+    own.dial(&dialed);
+    dialing.dial(&own);
+    let client_hello = hello::Hello { is_member: false, ..refusals::hello(9, 1) }.encode();
+    let clients = [(); 2].map(|()| dial(own.transport.local_addr(), &client_hello));
 
     let names = format!(
         "no credentials: the member at {}, the member at 127.0.0.1, a client at 127.0.0.1, and 1 \
-         more. Upgrade",
-        outgoing.local_addr().unwrap()
+         more. Give",
+        dialed.transport.local_addr()
     );
     until("the warning", || own.transport.warnings().concat().contains(&names));
-    drop((outgoing, incoming));
-    until("the warning is gone", || own.transport.warnings().is_empty());
+    drop((dialed, dialing, clients));
+    until("only the option is left to warn of", || own.transport.warnings().len() == 1);
 }
 
 #[test]

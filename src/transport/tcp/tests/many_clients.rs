@@ -89,8 +89,14 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
     drop(network);
     for (from, mut stream) in started {
         let (cluster, to) = (cluster(), node(2));
-        let hello =
-            hello::Hello { cluster, from, to, accepts_frames: false, proof: None, is_member: true };
+        let hello = hello::Hello {
+            cluster,
+            from,
+            to,
+            accepts_frames: false,
+            has_secret: false,
+            is_member: true,
+        };
         stream.write_all(&hello.encode()).unwrap();
         let mut welcome = [0; hello::WELCOME_BYTES];
         stream.read_exact(&mut welcome).unwrap();
