@@ -195,19 +195,28 @@ impl DialFault {
         )
     }
 
+    /// Returns whether the peer has closed the connection without giving a reason.
+    pub(super) fn is_close(&self) -> bool {
+        match self {
+            Self::Io(error) => is_close(error),
+            _ => matches!(self, Self::ClosedBeforeResponse | Self::StreamClosed),
+        }
+    }
+
     /// Classifies an error that occurred before the peer had sent anything.
     fn before_response(error: io::Error, options: &TcpOptions) -> Self {
-        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-        // An application that cannot reach the peer closes its local socket, which can cause any of
-        // these errors.
-        match (error.kind(), &options.streams) {
-            (UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe, Some(_)) => {
-                Self::StreamClosed
-            }
-            (UnexpectedEof, None) => Self::ClosedBeforeResponse,
+        match &options.streams {
+            // An application that cannot reach the peer closes its local socket.
+            Some(_) if is_close(&error) => Self::StreamClosed,
+            None if error.kind() == io::ErrorKind::UnexpectedEof => Self::ClosedBeforeResponse,
             _ => error.into(),
         }
     }
+}
+
+fn is_close(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
 }
 
 /// The magic of the challenge of a release before 0.10, whose proof encrypts nothing.

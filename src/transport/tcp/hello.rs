@@ -21,6 +21,8 @@ pub(crate) struct Hello {
     pub(crate) accepts_frames: bool,
     /// Whether the initiator can prove a secret.
     pub(crate) has_secret: bool,
+    /// Whether the initiator has certificates, even if this connection omits TLS.
+    pub(crate) has_certificates: bool,
     /// Whether the initiator is a member rather than a remote client.
     pub(crate) is_member: bool,
 }
@@ -58,6 +60,7 @@ impl Hello {
             to,
             accepts_frames: flags & FLAG_ACCEPTS_FRAMES != 0,
             has_secret,
+            has_certificates: flags & FLAG_HAS_CERTIFICATES != 0,
             is_member: flags & FLAG_CLIENT == 0,
         })
     }
@@ -69,6 +72,9 @@ impl Hello {
         }
         if self.has_secret {
             flags |= FLAG_HAS_SECRET | FLAG_NOISE;
+        }
+        if self.has_certificates {
+            flags |= FLAG_HAS_CERTIFICATES;
         }
         if !self.is_member {
             flags |= FLAG_CLIENT;
@@ -288,6 +294,7 @@ const FLAG_ACCEPTS_FRAMES: u16 = 1;
 const FLAG_HAS_SECRET: u16 = 2;
 const FLAG_CLIENT: u16 = 4;
 const FLAG_NOISE: u16 = 8;
+const FLAG_HAS_CERTIFICATES: u16 = 16;
 const HELLO_MAGIC: &[u8; 4] = b"QRTH";
 const WELCOME_MAGIC: &[u8; 4] = b"QRTW";
 
@@ -307,6 +314,7 @@ mod tests {
             to: node(2),
             accepts_frames: true,
             has_secret: true,
+            has_certificates: false,
             is_member: true,
         }
     }
@@ -314,8 +322,13 @@ mod tests {
     #[test]
     fn round_trips() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
-        let of_client =
-            Hello { is_member: false, accepts_frames: false, has_secret: false, ..hello() };
+        let of_client = Hello {
+            is_member: false,
+            accepts_frames: false,
+            has_secret: false,
+            has_certificates: true,
+            ..hello()
+        };
         assert_eq!(Hello::decode(&of_client.encode()), Ok(of_client));
         for verdict in [Ok(()), Err(TcpRefusal::OtherCluster), Err(TcpRefusal::Full)] {
             let welcome = Welcome { from: node(9), verdict };

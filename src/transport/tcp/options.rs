@@ -112,8 +112,9 @@ pub struct TcpOptions {
     #[cfg(feature = "tls-no-provider")]
     pub certificates: Option<crate::transport::tls::MemberCertificates>,
     /// Whether to communicate with members and clients that have no secret or certificates yet,
-    /// while a running cluster changes over to them. It does not replace this member's own. The
-    /// health report has a warning while this is set. Default: `false`.
+    /// while a running cluster changes over to them. It does not replace this member's own, and two
+    /// ends that both have credentials never talk in plain text. The health report has a warning
+    /// while this is set. Default: `false`.
     #[doc(alias = "unauthenticated")]
     #[doc(alias = "insecure")]
     pub accept_unproven: bool,

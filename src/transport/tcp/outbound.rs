@@ -70,6 +70,8 @@ pub(super) struct Peer {
     outage: Option<Outage>,
     /// Whether this attempt omits TLS, because the peer may have no certificates yet.
     omits_tls: bool,
+    /// Whether this attempt has begun with TLS, and the peer has closed it without a response.
+    was_tls_ignored: bool,
     /// Whether the peer has made contact during this attempt.
     was_contacted: bool,
     /// The counters and the address. The `queued_*` fields include the frames that have left
@@ -144,6 +146,7 @@ impl Peer {
             backoff_level: 0,
             outage: None,
             omits_tls: false,
+            was_tls_ignored: false,
             was_contacted: false,
             status: PeerStatus::new(peer, address),
             other_member: None,
@@ -349,6 +352,7 @@ impl Peer {
             State::Due | State::BackingOff { .. } => {
                 self.attempt_started_at = now;
                 self.was_contacted = false;
+                self.was_tls_ignored = false;
                 self.fallback.begin();
                 let connecting = Connecting::to(
                     &self.status.address,
@@ -384,7 +388,11 @@ impl Peer {
                 }
             }
             State::OutboundHandshake(handshake) => {
-                match handshake.advance(options, &mut self.other_member)? {
+                let progress = handshake.advance(options, &mut self.other_member);
+                self.was_tls_ignored |= options.has_certificates()
+                    && !self.omits_tls
+                    && progress.as_ref().is_err_and(DialFault::is_close);
+                match progress? {
                     Some(welcome) => self.finish_handshake(&welcome, local, now)?,
                     None if now < handshake.until => return Ok(Next::At(handshake.until)),
                     None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
@@ -417,6 +425,7 @@ impl Peer {
             // This side reads returned frames.
             accepts_frames: true,
             has_secret: local.options.secret.is_some(),
+            has_certificates: local.options.has_certificates(),
             is_member: true,
         };
         let handshake =
@@ -472,10 +481,9 @@ impl Peer {
     fn fail(&mut self, fault: &DialFault, local: &LocalContext, now: Duration) {
         let options = &local.options;
         let status = &mut self.status;
-        // A peer that has no certificates yet closes a connection that starts with TLS. With
-        // `accept_unproven`, which allows such peers, failed attempts therefore alternate between
-        // TLS and plain text.
-        self.omits_tls = options.accept_unproven && !status.connected && !self.omits_tls;
+        // A peer that has no certificates yet closes a connection that starts with TLS. So does one
+        // that is restarting, but if that has certificates, it refuses the next attempt.
+        self.omits_tls = options.accept_unproven && self.was_tls_ignored && !status.connected;
         status.connected = false;
         status.failures += 1;
         status.last_failure = Some(fault.to_string());

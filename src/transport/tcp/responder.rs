@@ -119,6 +119,7 @@ impl Responder {
         local: &LocalContext,
     ) -> Result<Option<Acceptance>, Rejection> {
         let options = &local.options;
+        check_no_downgrade(hello, stream, options)?;
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
         // No proof is needed if this member has no secret, or accepts peers that have none yet
         // while the cluster introduces one.
@@ -162,6 +163,28 @@ impl Responder {
         }
         Err(Rejection::of(hello, TcpRefusal::Unproven))
     }
+}
+
+/// Refuses a connection that does without the credentials which both ends have. `accept_unproven`
+/// is only for an end that has none yet.
+fn check_no_downgrade(
+    hello: &Hello,
+    stream: &Stream,
+    options: &TcpOptions,
+) -> Result<(), Rejection> {
+    if stream.is_encrypted() {
+        return Ok(());
+    }
+    let shares_secret = hello.has_secret && options.secret.is_some();
+    if options.has_certificates()
+        && (hello.has_certificates || (hello.has_secret && !shares_secret))
+    {
+        return Err(Rejection::of(hello, TcpRefusal::Clear));
+    }
+    if options.secret.is_some() && hello.has_certificates && !shares_secret {
+        return Err(Rejection::of(hello, TcpRefusal::Unproven));
+    }
+    Ok(())
 }
 
 /// Returns whether the initiator's certificate is that of a member, or `None` without TLS. TLS has

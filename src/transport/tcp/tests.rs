@@ -165,9 +165,16 @@ impl Initiator {
 
     fn start_on(mut stream: TcpStream, to: NodeId, is_member: bool) -> Self {
         let (cluster, from) = (cluster(), node(77));
-        let hello =
-            hello::Hello { cluster, from, to, accepts_frames: false, has_secret: true, is_member }
-                .encode();
+        let hello = hello::Hello {
+            cluster,
+            from,
+            to,
+            accepts_frames: false,
+            has_secret: true,
+            has_certificates: false,
+            is_member,
+        }
+        .encode();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello).unwrap();
         Self { stream, hello, sealed: None }

@@ -312,6 +312,7 @@ fn client_hello(options: &TcpOptions) -> Hello {
         // This flag applies only to connections between members.
         accepts_frames: false,
         has_secret: options.secret.is_some(),
+        has_certificates: options.has_certificates(),
         is_member: false,
     }
 }

@@ -149,6 +149,7 @@ fn connect_as_second(first: &Member, ip: [u8; 4]) -> TcpStream {
         to: node(1),
         accepts_frames: false,
         has_secret: false,
+        has_certificates: false,
         is_member: true,
     };
     let mut stream = testkit::ports::connect_from(ip, first.transport.local_addr());

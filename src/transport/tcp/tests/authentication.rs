@@ -295,6 +295,41 @@ mod certificates {
     }
 
     #[test]
+    fn two_members_with_certificates_use_them_after_an_attempt_has_failed() {
+        let authority = Authority::new();
+        let own =
+            |n: &str| changing(with(Certificates::sample(&authority, &["member.tests"], n, 2040)));
+        let (a, b) = (member(1, own("one")), member(2, own("two")));
+        // A proxy closes the first attempt, as it does while the member behind it restarts.
+        let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+        a.transport.connect(node(2), proxy.local_addr().unwrap()).unwrap();
+        drop(proxy.accept().unwrap());
+        until("the attempt has failed", || a.peer(2).failures > 0);
+        let (near, _) = proxy.accept().unwrap();
+        let far = TcpStream::connect(b.transport.local_addr()).unwrap();
+        encryption::forward(&near, &far);
+        encryption::forward(&far, &near);
+        until("the next has ended", || a.peer(2).connected || a.peer(2).failures > 1);
+        assert!(!a.peer(2).connected, "in plain text");
+
+        a.dial(&b);
+        until("connected", || a.peer(2).connected);
+        assert_eq!(a.transport.warnings().len(), 1, "only that of the option");
+    }
+
+    #[test]
+    fn members_whose_credentials_do_not_match_stay_apart_rather_than_talk_in_plain_text() {
+        let certified = || {
+            changing(with(Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040)))
+        };
+        let with_secret = || changing(secret("0123456789abcdef"));
+        let why = assert_refused(certified(), certified(), None);
+        assert!(why.contains("certificate"), "{why}");
+        assert_refused(with_secret(), certified(), Some(TcpRefusal::Clear));
+        assert_refused(certified(), with_secret(), Some(TcpRefusal::Unproven));
+    }
+
+    #[test]
     fn large_frames_pass_in_order_through_tls() {
         let authority = Authority::new();
         let member_with = |id, n: &str| {

@@ -35,7 +35,7 @@ fn read<const BYTES: usize>(stream: &mut TcpStream) -> [u8; BYTES] {
 }
 
 /// Copies bytes until `from` ends, and returns them.
-fn forward(from: &TcpStream, to: &TcpStream) -> thread::JoinHandle<Vec<u8>> {
+pub(super) fn forward(from: &TcpStream, to: &TcpStream) -> thread::JoinHandle<Vec<u8>> {
     let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
     thread::spawn(move || {
         let (mut seen, mut buffer) = (Vec::new(), [0; 5_000]);

@@ -95,6 +95,7 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
             to,
             accepts_frames: false,
             has_secret: false,
+            has_certificates: false,
             is_member: true,
         };
         stream.write_all(&hello.encode()).unwrap();

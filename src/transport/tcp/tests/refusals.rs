@@ -17,7 +17,15 @@ fn speak(member: &Member, bytes: &[u8]) -> Vec<u8> {
 
 pub(super) fn hello(from: u64, to: u64) -> Hello {
     let (cluster, from, to) = (cluster(), node(from), node(to));
-    Hello { cluster, from, to, accepts_frames: false, has_secret: false, is_member: true }
+    Hello {
+        cluster,
+        from,
+        to,
+        accepts_frames: false,
+        has_secret: false,
+        has_certificates: false,
+        is_member: true,
+    }
 }
 
 /// Returns a connection that was accepted as member `from`.
