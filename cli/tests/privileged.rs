@@ -1,4 +1,5 @@
-//! Tests that need abilities which some systems deny: mount namespaces, and IPv6 on loopback.
+//! Tests that need abilities which some systems deny: mount namespaces, other users, and IPv6 on
+//! loopback.
 //!
 //! They run only when they are named, with `--test privileged`, and fail if an ability is missing.
 //!
@@ -20,6 +21,7 @@ mod server;
 use std::{
     env, fs,
     net::{TcpListener, TcpStream},
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::Path,
     process::{Command, Stdio},
 };
@@ -81,6 +83,42 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     let script = format!("{script}; sleep 1; kill -KILL $PPID");
     assert_exit(&lock("env", &script).arg(&file).output().unwrap(), 125, "supervisor");
     wait::until("the end of the child", is_gone);
+}
+
+#[test]
+fn a_server_without_a_secret_admits_only_its_own_user_and_root() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+    // Other users may be unable to reach the build directory.
+    let program = folder.path().join("quorate");
+    fs::copy(PROGRAM, &program).unwrap();
+    let run_as = |user: u32| {
+        let mut command = Command::new(&program);
+        command.uid(user).gid(user).current_dir(&folder);
+        command
+    };
+    let [owner, stranger] = [60_001, 60_002];
+    let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", ports::port()));
+    let serve = |user: u32, id: &str, peer: &str, peers: &str| {
+        let mut command = run_as(user);
+        command.args(["serve", "--id", id, "--data", &format!("data-{user}-{id}")]);
+        command.args(["--client", &format!("127.0.0.1:{}", ports::port())]);
+        command.args(["--peer", peer, "--peers", peers, "--found-at-once", "yes"]);
+        Background::start(&mut command, folder.path().join(format!("log-{user}-{id}")))
+    };
+    let set = |user| run_as(user).args(["--connect", &first, "set", "/a", "1"]).output().unwrap();
+
+    let alone = serve(owner, "1", &first, &format!("1={first}"));
+    wait::until("its own user writes", || set(owner).status.success());
+    assert_exit(&set(0), 0, "");
+    assert_exit(&set(stranger), 5, "set a secret");
+    drop(alone);
+
+    // A member does not talk to another user's process that listens at the address of a peer.
+    // That process admits it, because it runs as root.
+    let peers = format!("1={first},2={second}");
+    let _squatter = serve(stranger, "2", &second, &peers);
+    serve(0, "1", &first, &peers).wait_for("the address belongs to a process of user 60002");
 }
 
 #[test]

@@ -164,6 +164,12 @@ impl Stream {
         self.socket.tcp.local_addr().ok().map(|address| address.ip())
     }
 
+    /// Returns the address of this end, and that of the other.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
+        Ok((self.socket.tcp.local_addr()?, self.socket.tcp.peer_addr()?))
+    }
+
     /// Returns `true` while the TLS layer holds written data that the socket has yet to take.
     /// Closing the connection would discard it. An event follows whenever some of it is sent.
     pub(crate) fn has_unsent(&self) -> bool {

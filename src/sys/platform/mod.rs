@@ -26,6 +26,8 @@ use self::windows as os;
 compile_error!("quorate's features need Unix or Windows: set `default-features = false`");
 
 mod lock;
+#[cfg(feature = "tcp")]
+pub(crate) mod socket_owners;
 
 pub(crate) use lock::FileLock;
 pub(crate) use os::file;

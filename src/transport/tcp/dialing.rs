@@ -10,6 +10,7 @@ use thiserror::Error;
 
 use super::{
     hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
+    local_users::Stranger,
     noise::{ANSWER_BYTES, Offered, Prologue},
     options::TcpOptions,
     secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC},
@@ -170,6 +171,11 @@ pub(crate) enum DialFault {
     #[error("the peer runs a release before {0}: upgrade it to {0} first", Release::FLOOR)]
     Outdated,
     #[error(
+        "the address belongs to {0}, and a member without a secret talks only to its own user and \
+         root: set a secret on both"
+    )]
+    Stranger(#[from] Stranger),
+    #[error(
         "connection closed without a handshake response: check that members listen on this port"
     )]
     ClosedBeforeResponse,
@@ -188,11 +194,12 @@ impl DialFault {
     /// Returns whether a process of the same cluster has responded, and authentication has failed.
     /// That includes `Clear`, the refusal of a connection without TLS.
     pub(super) fn is_authentication(&self) -> bool {
-        use TcpRefusal::{Clear, Unproven};
-        matches!(
-            self,
-            Self::NoSecret | Self::Unproven | Self::Outdated | Self::Refused(Unproven | Clear)
-        )
+        use TcpRefusal::{Clear, OtherUser, Unproven};
+        match self {
+            Self::Refused(refusal) => matches!(refusal, Unproven | Clear | OtherUser),
+            Self::Stranger(stranger) => !matches!(stranger, Stranger::Gone),
+            _ => matches!(self, Self::NoSecret | Self::Unproven | Self::Outdated),
+        }
     }
 
     /// Returns whether the peer has closed the connection without giving a reason.

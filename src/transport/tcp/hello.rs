@@ -198,6 +198,14 @@ pub enum TcpRefusal {
     /// certificate has not expired, is from a trusted CA, and has the name `member.CLUSTER`.
     #[error("no valid member certificate for this cluster was presented")]
     Untrusted,
+    /// The member has neither a secret nor certificates, and the peer runs as another user of the
+    /// machine, other than root. Give the member [a secret](crate::manual::securing#a-secret), and
+    /// the peer one that it accepts.
+    #[error(
+        "a member without a secret admits only its own user and root: set a secret on the member \
+         and on this peer"
+    )]
+    OtherUser,
 }
 
 impl TcpRefusal {
@@ -215,6 +223,7 @@ impl TcpRefusal {
             Self::Unproven => 9,
             Self::Clear => 10,
             Self::Untrusted => 11,
+            Self::OtherUser => 12,
         }
     }
 
@@ -236,6 +245,7 @@ impl TcpRefusal {
             Self::Unproven => "give all members the same secret, and clients one that they accept",
             Self::Clear => "give all members certificates",
             Self::Untrusted => "give all members certificates issued for this cluster",
+            Self::OtherUser => "set a secret to admit other users of this machine",
         }
     }
 
@@ -251,6 +261,7 @@ impl TcpRefusal {
             9 => Self::Unproven,
             10 => Self::Clear,
             11 => Self::Untrusted,
+            12 => Self::OtherUser,
             // Code 1, and any code that a later release adds.
             _ => Self::Garbage,
         }
@@ -364,7 +375,7 @@ mod tests {
 
     #[test]
     fn codes_are_their_own() {
-        for code in 1..=11 {
+        for code in 1..=12 {
             assert_eq!(TcpRefusal::from_code(code).code(), code);
         }
     }

@@ -21,7 +21,8 @@
 //!
 //! Members may crash, stall or be partitioned, but are assumed not to be malicious. A secret or
 //! certificates authenticate and encrypt the connections, and only a port on a loopback address can
-//! do without them. `docs/securing.md` has the commands.
+//! do without them. On Linux, such a port admits only the member's own user and root.
+//! `docs/securing.md` has the commands.
 //!
 //! This module treats frames as opaque bytes, and does not depend on Raft or the znode tree.
 
@@ -38,6 +39,7 @@ mod handshakes;
 pub(crate) mod hello;
 mod inbound;
 mod listener;
+mod local_users;
 mod name_probes;
 mod network;
 mod noise;

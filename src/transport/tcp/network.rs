@@ -27,6 +27,7 @@ use super::{
     handshakes::Handshakes,
     inbound::Inbound,
     listener::Listener,
+    local_users::LocalUsers,
     options::TcpOptions,
     outbound::Peer,
     probes::Probes,
@@ -54,6 +55,7 @@ pub(super) struct LocalContext {
     logged_id: Arc<AtomicU64>,
     pub(super) cluster: ClusterId,
     pub(super) options: TcpOptions,
+    pub(super) users: LocalUsers,
     pub(super) inbox: Inbox,
     pub(super) clock: Clock,
     /// Used only to check the expiry of the certificate.
@@ -114,6 +116,7 @@ impl Network {
         if let Some(Err(why)) = options.certificates.as_ref().map(|own| own.check_as_member()) {
             slog::warn!(options.logger, "peers will refuse this member: its certificate {}", why);
         }
+        let users = LocalUsers::new(&listener, &options)?;
         listener.register(&registration)?;
         let handshakes = Handshakes::new(listener, &options)?;
         let wall_clock = SystemClock::start();
@@ -123,6 +126,7 @@ impl Network {
             logged_id,
             cluster,
             options,
+            users,
             inbox,
             clock,
             wall_clock,

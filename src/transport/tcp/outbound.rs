@@ -445,6 +445,7 @@ impl Peer {
         let State::OutboundHandshake(handshake) = mem::replace(&mut self.state, State::Due) else {
             return Ok(());
         };
+        local.users.check_dialed(&handshake.stream)?;
         let status = &mut self.status;
         // A discovery request is addressed to any member, so every id is right.
         if welcome.from != status.peer && self.request.is_none() {

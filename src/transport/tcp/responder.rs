@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use super::{
     dialing::fill,
     hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
+    local_users::Stranger,
     network::LocalContext,
     noise::{OFFER_BYTES, Prologue},
     options::TcpOptions,
@@ -124,6 +125,7 @@ impl Responder {
         // No proof is needed if this member has no secret, or accepts peers that have none yet
         // while the cluster introduces one.
         if options.secret.is_none() || (!hello.has_secret && options.accept_unproven) {
+            local.users.check(stream)?;
             check_unproven_client(hello, stream, options)?;
             let has_member_credentials = has_member_certificate(stream, options) == Some(true);
             let reply = welcome.to_vec();
@@ -231,6 +233,17 @@ impl Rejection {
 impl From<TcpRefusal> for Rejection {
     fn from(refusal: TcpRefusal) -> Self {
         Self { refusal, claimed: String::new(), hello: None }
+    }
+}
+
+impl From<Stranger> for Rejection {
+    fn from(stranger: Stranger) -> Self {
+        match stranger {
+            Stranger::Gone => TcpRefusal::Late.into(),
+            Stranger::OtherUser(_) | Stranger::UnknownUser => {
+                Self { claimed: stranger.to_string(), ..TcpRefusal::OtherUser.into() }
+            }
+        }
     }
 }
 

@@ -155,12 +155,13 @@ fn metric_label(refusal: TcpRefusal) -> &'static str {
         TcpRefusal::Unproven => "unproven",
         TcpRefusal::Clear => "clear",
         TcpRefusal::Untrusted => "untrusted",
+        TcpRefusal::OtherUser => "other_user",
     }
 }
 
 /// All reasons for a refusal, each of which has a series in the metrics.
 #[cfg(feature = "metrics")]
-const REFUSALS: [TcpRefusal; 11] = [
+const REFUSALS: [TcpRefusal; 12] = [
     TcpRefusal::Garbage,
     TcpRefusal::Version,
     TcpRefusal::Checksum,
@@ -172,4 +173,5 @@ const REFUSALS: [TcpRefusal; 11] = [
     TcpRefusal::Unproven,
     TcpRefusal::Clear,
     TcpRefusal::Untrusted,
+    TcpRefusal::OtherUser,
 ];
