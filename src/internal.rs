@@ -123,17 +123,12 @@ pub fn cluster_name(status: &Status) -> Option<&str> {
     status.cluster_name.as_deref()
 }
 
-/// Returns whether every release that can run the member's cluster reads a [`BackupLabel`].
-pub fn has_backup_labels(status: &Status) -> bool {
-    status.release >= crate::base::release::Release::V0_10
-}
-
 /// Makes a scan with data return the ACLs too.
 pub fn with_acls(list: List) -> List {
     List { with_acl: true, ..list }
 }
 
-/// Returns the ACL that such a scan has found. A member of 0.9 sends none.
+/// Returns the ACL that such a scan has found.
 pub fn acl_of(child: &Child) -> Option<&Acl> {
     child.acl.as_ref()
 }

@@ -105,8 +105,8 @@ impl AclCommand {
         // erasing data that another client has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // A ZooKeeper client's container, or any under the rules of 0.9, would be deleted with
-            // its ACL once it is unused. One with data stays, because the put would erase the data.
+            // A ZooKeeper client's container would be deleted with its ACL once it is unused. One
+            // with data stays, because the put would erase the data.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }

@@ -43,10 +43,8 @@ impl Backup {
         let name = quorate::internal::cluster_name(&status).or(cluster.name());
         let label =
             BackupLabel { cluster_name: name.map(str::to_owned), taken_ms: format::now_ms() };
-        // While the cluster can be rolled back to 0.9, that release must be able to restore this.
-        let has_label = quorate::internal::has_backup_labels(&status);
-        let label = has_label.then(|| label.encode());
-        let bytes = output.write(&Vec::from_iter(label.into_iter().chain(image.chunks())))?;
+        let bytes =
+            output.write(&Vec::from_iter([label.encode()].into_iter().chain(image.chunks())))?;
         print::note(format_args!("wrote {bytes} bytes, up to transaction {}", image.zxid()));
         Ok(())
     }

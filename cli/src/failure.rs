@@ -76,8 +76,7 @@ impl Failure {
             Some(OpError::NoAuth { .. }) => Self::failed(format!(
                 "permission denied: {what} requires a superuser or the members' secret. Pass that \
                  secret in --secret-file, or log in as the superuser with --user and \
-                 --password-file, where a wrong password counts as another user; a member of \
-                 release 0.9 accepts only the superuser"
+                 --password-file, where a wrong password counts as another user"
             )),
             _ => error.into(),
         }

@@ -300,7 +300,7 @@ fn own_release() -> Release {
 }
 
 /// The oldest rules under which the members of later releases serve.
-const FLOOR: Release = Release { major: 0, minor: 9 };
+const FLOOR: Release = Release { major: 0, minor: 10 };
 const REQUEST: &str = "finishing an upgrade";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time to wait for the statuses of all members. A member that is down takes all of it.

@@ -2073,9 +2073,6 @@ pub struct WatchAsk {
     /// Always true: the client joins the parts of a transaction's events.
     #[prost(bool, tag = "12")]
     pub in_parts: bool,
-    /// Always false. A member refuses a client that guards a claim with a watch.
-    #[prost(bool, tag = "13")]
-    pub is_claim: bool,
     /// The client keeps the data that it has got last, and can apply edits to it.
     #[prost(bool, tag = "14")]
     pub takes_edits: bool,

@@ -21,13 +21,13 @@ impl Release {
 
     /// The oldest release that can be a peer or a client, and the oldest rules under which a member
     /// serves. Earlier rules only replay what earlier releases have stored.
-    pub(crate) const FLOOR: Self = Self { major: 0, minor: 9 };
+    pub(crate) const FLOOR: Self = Self { major: 0, minor: 10 };
 
-    /// Release 0.10.
-    pub(crate) const V0_10: Self = Self { major: 0, minor: 10 };
+    /// Release 0.11.
+    pub(crate) const V0_11: Self = Self { major: 0, minor: 11 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_10;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_11;
 
     /// The release of this build. Code that depends on a rule must name the release that introduced
     /// the rule, and never this constant, which changes with each release.

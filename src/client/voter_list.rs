@@ -9,9 +9,8 @@ use crate::{
         collections::CollectOrdered,
         config::address::{host_if_port_0, is_address, normalize},
         op::{ADDRESS_BYTES_MAX, FOUNDERS_MAX, VoterChange, VoterList},
-        release::Release,
     },
-    core::request::{Consistency, ReadOp, Request, SubmitError},
+    core::request::{Consistency, ReadOp, Request},
 };
 
 impl Client {
@@ -41,8 +40,8 @@ impl Client {
     /// one member, or the votes cannot move without endangering the quorum. A refusal changes
     /// nothing.
     ///
-    /// Fails with [`SubmitError::NeedsRelease`] until the upgrade to 0.10 is finished, and with
-    /// [`SubmitError::Refused`] on a `Host` or with an anchor.
+    /// Fails with [`SubmitError::Refused`](crate::error::SubmitError::Refused) on a `Host` or with
+    /// an anchor.
     #[doc(alias("set_founders", "replace_member", "change_membership"))]
     pub fn set_voters<T: ToString>(
         &self,
@@ -88,13 +87,6 @@ impl VoterRequest {
     async fn advance(&mut self, client: &Client) -> Result<Option<&'static str>, Error> {
         client.read(ReadOp::Barrier, Consistency::Linearizable).await?;
         let status = client.status().await?;
-        // A member of 0.9 would close the connection on a request that it does not know.
-        if status.release < Release::V0_10 {
-            let held_back_by = status.upgrade.map(|upgrade| upgrade.held_back_by);
-            let held_back_by = held_back_by.unwrap_or_default();
-            return Err(SubmitError::NeedsRelease { needed: Release::V0_10, held_back_by }.into());
-        }
-
         let list = status.voter_list;
         // A step of the leader may have taken the version of the request, which is then repeated.
         let is_answer = self.first_version.is_some_and(|first| {

@@ -97,12 +97,6 @@ impl Export {
             let acl = acl_of(&child).cloned();
             match (child.data, child.stat, acl) {
                 (Some(data), Some(stat), Some(acl)) => output.write(path, data, &stat, acl)?,
-                (Some(_), Some(_), None) => {
-                    return Err(Failure::failed(
-                        "the member runs release 0.9, whose scans lack ACLs: upgrade it, or export \
-                         a backup with --backup",
-                    ));
-                }
                 _ if is_of_cluster(&path) => {}
                 _ => return Err(Failure::unreadable(&path)),
             }

@@ -2,7 +2,7 @@
 //! members of the previous release.
 //!
 //! The members start on the directories in `tests/stores/0.8/members`, and raise those to the rules
-//! of 0.9 by themselves. The first three vote, and the fourth is a learner.
+//! of 0.10 by themselves. The first three vote, and the fourth is a learner.
 
 use std::{
     fs::{self, File},
@@ -38,26 +38,26 @@ fn an_upgrade_is_finished_once_no_member_holds_it_back() {
     let mut cluster = Stored::start_voters();
     let absent = cluster.addresses[3].clone();
     let refused = cluster.run(&["finish-upgrade"]);
-    for part in ["the rules of 0.9 stay in force", "to 0.10 waits", &absent, "members remove"] {
+    for part in ["the rules of 0.10 stay in force", "to 0.11 waits", &absent, "members remove"] {
         assert_exit(&refused, 1, part);
     }
     let status = cluster.json("status");
-    assert_eq!((&status["release"], &status["upgrade"]["to"]), (&json!("0.9"), &json!("0.10")));
-    assert!(cluster.text("status").contains("upgrade     to 0.10, held back by 1 member\n"));
+    assert_eq!((&status["release"], &status["upgrade"]["to"]), (&json!("0.10"), &json!("0.11")));
+    assert!(cluster.text("status").contains("upgrade     to 0.11, held back by 1 member\n"));
 
     cluster.start_next();
     cluster.wait_for_all(|status| status.upgrade.is_some_and(|to| to.held_back_by.is_empty()));
     assert!(cluster.text("status").contains("`quorate finish-upgrade`"));
-    let expected = "the rules of 0.10 are now in force, in place of those of 0.9\n";
+    let expected = "the rules of 0.11 are now in force, in place of those of 0.10\n";
     assert_eq!(cluster.text("finish-upgrade"), expected);
-    cluster.wait_for_all(|status| status.release.to_string() == "0.10");
+    cluster.wait_for_all(|status| status.release.to_string() == "0.11");
     assert_eq!(cluster.json("status")["upgrade"], Value::Null);
 
     // Repeating the command is harmless, even beside a member that is down.
     cluster.members.pop().expect("the learner").shutdown().wait().expect("it stops");
     assert_eq!(
         cluster.json("finish-upgrade"),
-        json!({ "previous_release": "0.10", "release": "0.10", "changed": false, "upgrade": null })
+        json!({ "previous_release": "0.11", "release": "0.11", "changed": false, "upgrade": null })
     );
 }
 

@@ -11,7 +11,7 @@ use crate::base::{collections::CollectOrdered, proto::VoterListRecord};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VoterList {
     /// Each voter's `host:port`. Empty for a `Host`, with an anchor, for a sole founder on port 0,
-    /// and until the cluster serves under the rules of 0.10.
+    /// and until the cluster serves.
     pub addresses: BTreeSet<String>,
     /// The number of times that this record has been replaced. A replacement takes effect only if
     /// it has the next version, so that none is based on an outdated record.

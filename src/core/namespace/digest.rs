@@ -69,8 +69,8 @@ impl Fingerprint {
     /// Returns the same value before and after `txn` has been encoded for the log.
     pub(super) fn of(txn: &Txn) -> Self {
         let hash = of_simple_write(txn).unwrap_or_else(|| {
-            // Options are left out if members add or remove them at submission, or if a member of
-            // 0.9 drops them. A retry after an upgrade may thus differ from its original.
+            // Options are left out if members add or remove them at submission, or if members of
+            // 0.9 have dropped them from the transactions whose fingerprints are stored.
             let proto = TxnRecord {
                 creates_parents: false,
                 ephemeral_steps: Vec::new(),

@@ -92,7 +92,7 @@ impl Rules {
 }
 
 // A restore or a rescue raises the rules of its initial state no further than these, because
-// founders of 0.9 must build the same state.
+// founders of the previous release must build the same state.
 
 /// The first rules that can record a restore.
 pub(super) const ANCESTRY_SINCE: Release = Release::V0_3;
@@ -111,4 +111,5 @@ impl Release {
     pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
     pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
     pub(crate) const V0_9: Self = Self { major: 0, minor: 9 };
+    pub(crate) const V0_10: Self = Self { major: 0, minor: 10 };
 }

@@ -10,15 +10,10 @@ impl Namespace {
         self.state.voter_list.as_deref().cloned().unwrap_or_default()
     }
 
-    /// Returns whether the rules in force have a list of voters.
-    pub(crate) fn may_list_voters(&self) -> bool {
-        self.state.rules().has_voter_list
-    }
-
     /// Applies `Command::SetVoterList`.
     pub(super) fn set_voter_list(&mut self, list: &VoterList) {
         let version = self.state.voter_list.as_ref().map_or(0, |current| current.version);
-        if self.may_list_voters() && version.checked_add(1) == Some(list.version) {
+        if self.state.rules().has_voter_list && version.checked_add(1) == Some(list.version) {
             self.state.voter_list = Some(Arc::new(list.clone()));
         }
     }

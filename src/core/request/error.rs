@@ -212,10 +212,10 @@ pub enum SubmitError {
     #[error("the node has stopped: {0}")]
     Ended(String),
     /// Every member that a remote client knows runs a release before 0.9. Upgrade the members to
-    /// 0.9 first. The client keeps dialing them, and works as soon as one of them is upgraded.
+    /// 0.10 first. The client keeps dialing them, and works as soon as one of them is upgraded.
     #[error(
         "the member is too old: it has version {version} of the client protocol, and this client \
-         needs version 6 (release 0.9) or later; upgrade the members to 0.9 first"
+         needs version 6 or later; upgrade the members to 0.10 first"
     )]
     #[non_exhaustive]
     MemberTooOld {

@@ -79,8 +79,9 @@ pub enum Error {
         cause: Option<Box<OpError>>,
     },
     /// The job has finished, but the cluster refused to release its lock or leadership. An ACL that
-    /// denies `DELETE` has that effect until the upgrade from 0.9 is finished. The claim stays
-    /// until the release succeeds or the session ends; the release is retried every 5 s.
+    /// denies `DELETE` has that effect on a remote client whose cluster still has the rules of 0.9.
+    /// The claim stays until the release succeeds or the session ends; the release is retried every
+    /// 5 s.
     #[error(
         "the job finished, but the cluster refused to release its lock, which is retried \
          automatically: {0}"

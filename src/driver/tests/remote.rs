@@ -179,46 +179,26 @@ fn assert_refused_as_too_old(messages: &[ServerPayload]) {
     else {
         panic!("{messages:?}")
     };
-    assert!(why.contains("upgrade the client to 0.9 or later"), "{why}");
+    assert!(why.contains("upgrade the client to 0.10 or later"), "{why}");
     assert_eq!((state.refusal.as_ref(), state.has_leader), (Some(why), false));
 }
 
 #[test]
-fn a_client_with_an_obsolete_watch_must_give_up_its_session_and_gets_no_renewal() {
-    let mut server = Server::connected(|config| config);
-    let [Claim { session, path, .. }, _] = server.claims();
-    // This keep-alive commits only after the refusal.
-    let events = [keep_alive(session), ClientPayload::ObsoleteWatch, keep_alive(session)];
-    server.deliver(events.map(|what| (OWNER, message(what))).into());
-    let messages = server.wait(OWNER, 1_000);
-    assert_eq!(messages[0], ServerPayload::Detached { session, epoch: 1, cause: Detach::Moved });
-    assert_refused_as_too_old(&messages[1..]);
-
-    // The client may not have got those messages, so its claims must last until they expire.
-    let exists = |server: &mut Server| {
-        let read = server.sole.client(1).exists(&path, Consistency::Linearizable);
-        server.sole.wait(read).expect("a leader").is_some()
-    };
-    assert!(exists(&mut server));
-    server.sole.run(TTL);
-    assert!(!exists(&mut server));
-}
-
-#[test]
-fn a_client_without_a_receive_window_cannot_open_or_renew_a_session() {
+fn a_client_before_the_floor_gets_only_the_status() {
     let mut server = Server::connected(|config| config);
     let session = server.open_session(TTL);
     let identities = Identities::none;
-    for request in [
-        Request::OpenSession { secret: SECRET, ttl: TTL, identities: identities() },
-        Request::Attach { session, secret: SECRET, epoch: 2, identities: identities() },
-    ] {
-        server.deliver(vec![(3, ConnectionEvent::Connected(identities()))]);
+    let open = Request::OpenSession { secret: SECRET, ttl: TTL, identities: identities() };
+    let attach = Request::Attach { session, secret: SECRET, epoch: 2, identities: identities() };
+    for request in
+        [ClientPayload::Request(open), ClientPayload::Request(attach), watch_with_content()]
+    {
+        let window = message(ClientPayload::OutdatedWindow);
+        server.deliver(vec![(3, ConnectionEvent::Connected(identities())), (3, window)]);
         server.take(3);
-        // A supported client also has no window while it asks a member without a leader for this.
         let status = server.ask(3, ClientPayload::Admin(AdminRequest::Status));
         assert!(matches!(status[..], [ServerPayload::Chunk { .. }]), "{status:?}");
-        assert_refused_as_too_old(&server.ask(3, ClientPayload::Request(request)));
+        assert_refused_as_too_old(&server.ask(3, request));
     }
     server.deliver(vec![(OWNER, message(keep_alive(session)))]);
     assert_eq!(server.wait(OWNER, 600), [ServerPayload::Renewed]);
@@ -230,9 +210,9 @@ fn the_refusals_of_old_clients_are_logged_with_the_remedy_once_a_minute() {
     let config = Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).logger(log.logger());
     let mut server = Server::on(Testbed::of_one(config, |builder| builder));
     for connection in 1..=4 {
-        server.connect(connection);
+        server.deliver(vec![(connection, ConnectionEvent::Connected(Identities::none()))]);
         server.deliver(vec![(connection, ConnectionEvent::Address(format!("old:{connection}")))]);
-        server.ask(connection, ClientPayload::ObsoleteWatch);
+        server.ask(connection, watch_with_content());
         server.wait(connection, 200);
     }
     let mut warnings = Vec::new();
@@ -242,7 +222,7 @@ fn the_refusals_of_old_clients_are_logged_with_the_remedy_once_a_minute() {
         assert_eq!(warnings.len(), expected, "{warnings:?}");
     }
     for (warning, (address, count)) in warnings.iter().zip([("old:1", 1), ("old:4", 3)]) {
-        for part in ["upgrade it to 0.9 or later", address, &format!("refusals={count}")] {
+        for part in ["upgrade it to 0.10 or later", address, &format!("refusals={count}")] {
             assert!(warning.contains(part), "{warning}");
         }
     }

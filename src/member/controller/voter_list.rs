@@ -1,9 +1,8 @@
 //! The addresses at which the voters should run, and the leader's decisions on a request to change
 //! them (docs/design/instances.md, "The list of voters").
 //!
-//! The leader records the `founders` of a majority of the voters once the cluster serves under the
-//! rules of 0.10. A sole founder on port 0 records nothing, because its address changes at each
-//! start.
+//! The leader records the `founders` of a majority of the voters once the cluster serves. A sole
+//! founder on port 0 records nothing, because its address changes at each start.
 //!
 //! The leader accepts a requested list only if its rules end with the listed voters, of which a
 //! majority keeps up. It refuses the request if that check has failed for five seconds. A rescue
@@ -17,7 +16,6 @@ use crate::{
         id::NodeId,
         mutant::Mutant,
         op::{VoterChange, VoterList},
-        release::Release,
     },
     core::node::Status,
     driver::probes::stopping::voters,
@@ -110,7 +108,6 @@ impl Controller {
         let agreed = &self.node.as_ref()?.agreed_founders;
         // Until a restored cluster serves, an operator can correct its founders with a restart.
         let is_due = self.listed_voters().is_none()
-            && status.release >= Release::V0_10
             && status.waiting.is_none()
             && !self.settings.are_founders_temporary;
         let list = &status.voter_list;

@@ -321,7 +321,7 @@ impl Znode {
     /// Returns a transaction that applies `op` only to this registration's znode.
     fn if_own(&self, op: Op) -> Txn {
         let check = self.czxid.map_or(Check::Owner(self.session.id.lease()), Check::Czxid);
-        // A unique name needs no guard, which under the rules of 0.9 needs the permission to read.
+        // A unique name needs no guard.
         let guard = self.is_named.then(|| Guard { path: self.path.clone(), check });
         guard.into_iter().fold(Txn::new(op), Txn::guard)
     }

@@ -1,5 +1,5 @@
 //! A cluster that starts on the stores or the backup of an earlier release raises its rules to
-//! those of 0.9, the *floor*, and then serves: also across crashes, and with a member absent.
+//! those of 0.10, the *floor*, and then serves: also across crashes, and with a member absent.
 //!
 //! The members run on virtual time, and their disks are in memory. The stored logs end beyond their
 //! commit indexes, so the members must apply those ends under the old rules before they change.
@@ -49,7 +49,7 @@ fn two_members_serve_under_the_floor_until_the_third_returns(release: Release) {
         cluster.await_ready();
         cluster.write_everywhere();
         let client = first_host(&cluster.world).client();
-        cluster.world.finish(client.finish_upgrade()).expect_err("a member may still run 0.9");
+        cluster.world.finish(client.finish_upgrade()).expect_err("a member may still run 0.10");
         cluster.world.run_for(2 * DELAY);
         assert_eq!(cluster.check_converged(), FLOOR, "without member {absent}");
 

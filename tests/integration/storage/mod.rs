@@ -23,7 +23,8 @@ macro_rules! for_releases {
     (@V0_6 $check:ident) => { for_releases!(@test $check of_0_6 V0_6 V0_7); };
     (@V0_7 $check:ident) => { for_releases!(@test $check of_0_7 V0_7 V0_8); };
     (@V0_8 $check:ident) => { for_releases!(@test $check of_0_8 V0_8 V0_9); };
-    (@V0_9 $check:ident) => { for_releases!(@test $check of_0_9 V0_9); };
+    (@V0_9 $check:ident) => { for_releases!(@test $check of_0_9 V0_9 V0_10); };
+    (@V0_10 $check:ident) => { for_releases!(@test $check of_0_10 V0_10); };
     (@test $check:ident $name:ident $release:ident $($next:ident)?) => {
         #[test]
         fn $name() {

@@ -44,10 +44,11 @@ pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
 pub(crate) const V0_8: Release = Release { major: 0, minor: 8 };
 pub(crate) const V0_9: Release = Release { major: 0, minor: 9 };
+pub(crate) const V0_10: Release = Release { major: 0, minor: 10 };
 /// The rules to which a cluster on older ones raises itself before it serves.
-pub(crate) const FLOOR: Release = V0_9;
+pub(crate) const FLOOR: Release = V0_10;
 /// The release to whose rules a cluster upgrades once all its members run this build.
-pub(crate) const NEWEST_RULES: Release = Release { major: 0, minor: 10 };
+pub(crate) const NEWEST_RULES: Release = Release { major: 0, minor: 11 };
 
 for_releases!(V0_3.., a_restored_cluster_keeps_its_ancestry);
 
@@ -80,7 +81,7 @@ fn a_backup_is_restored_whole(release: Release) {
     let config = config.found_at_once(true).build().expect("a valid backup");
     let mut cluster = open([config], |_| data.path().into());
 
-    // Founders of 0.9 must build the same initial state. It has the rules of the backup, and at
+    // Founders of 0.10 must build the same initial state. It has the rules of the backup, and at
     // least those that can record a restore.
     cluster.turns_per_step = 1;
     cluster.until(|cluster| !cluster.status(id).predecessors.is_empty());

@@ -1,8 +1,7 @@
 //! The writes that make a znode persistent (docs/design/tree.md, "What was written stays").
 //!
 //! Recipes mark their own sets (`has_sets_of_recipe`), such as that of a semaphore's limit, so that
-//! unused paths still go. A remote client of 0.9 marks nothing, so all its sets count as those of
-//! recipes.
+//! unused paths still go.
 //!
 //! The history knows a change of the lifetime only as part of a change of the data. That change has
 //! the znode's previous state, so undoing it restores the lifetime. An ACL or a quota that makes a

@@ -48,7 +48,7 @@ impl Admission {
         match self.outdated.0.get_mut(&from) {
             Some(peer) if peer.incarnation == incarnation => {
                 peer.tick = cx.tick;
-                let why = "it runs a release before 0.9: upgrade it to 0.9 first";
+                let why = "it runs a release before 0.10: upgrade it to 0.10 first";
                 Err(StepError::Refused { from, why })
             }
             _ => Ok(()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 #[cfg(feature = "tcp")]
 use crate::core::node::{Conflict, Recorded};
 use crate::{
-    base::{id::NodeId, release::Release},
+    base::id::NodeId,
     core::{
         node::{Node, replication::suspension::Suspension},
         request::SubmitError,
@@ -116,12 +116,8 @@ impl Node {
              members add`, `promote` and `remove`, or with `Client::add_voter` and `remove`"
         } else if self.namespace.ancestry().is_anchored {
             "a cluster with an anchor chooses its own voters: start or stop instances instead"
-        } else if self.namespace.may_list_voters() {
-            return Ok(());
         } else {
-            let held_back_by = self.upgrade().map(|upgrade| upgrade.held_back_by);
-            let held_back_by = held_back_by.unwrap_or_default();
-            return Err(SubmitError::NeedsRelease { needed: Release::V0_10, held_back_by });
+            return Ok(());
         };
         Err(SubmitError::Refused { why: why.to_owned() })
     }

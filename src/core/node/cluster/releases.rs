@@ -123,7 +123,8 @@ impl Node {
     /// Returns `true` while the applied state has rules under which no member of this release
     /// serves. The member replicates, votes and makes snapshots meanwhile, but holds requests.
     pub(in crate::core::node) fn is_below_release_floor(&self) -> bool {
-        self.namespace.release() < Release::FLOOR
+        // A test can have a member claim an earlier release, to try a client under its rules.
+        self.namespace.release() < Release::FLOOR.min(self.config.release)
     }
 
     /// Returns the wait of a member that has caught up with a leader, and is still below the floor.
@@ -203,8 +204,8 @@ impl Node {
     /// On the first leader of a new cluster, returns the command that shortens its history of
     /// changes, which saves memory (docs/design/releases.md, "Limits").
     ///
-    /// The bootstrap snapshot cannot have the shorter limit, because founders of 0.9 must build the
-    /// same snapshot.
+    /// The bootstrap snapshot cannot have the shorter limit, because founders of the previous release
+    /// must build the same snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
         // A cluster that is restored or has an anchor starts under later rules than the first, and
         // keeps its limits. A configured limit is kept too.

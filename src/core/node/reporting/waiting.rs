@@ -15,7 +15,7 @@ use crate::{
 pub enum Waiting {
     /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. Or the
     /// majority of a self-healing cluster has lost its storage, or the peers that this member needs
-    /// run a release before 0.9. The text gives the reason and the remedy.
+    /// run a release before 0.10. The text gives the reason and the remedy.
     Cluster(String),
     /// The bootstrap needs all founders to agree on each other's stores (data directories), and
     /// these founders have not confirmed that yet. Start them, and check the addresses and
@@ -87,10 +87,10 @@ pub enum Waiting {
     /// one that is being rescued. Restore the members' access to the anchor. The cluster then
     /// resumes by itself.
     Anchor,
-    /// The cluster still has the rules of this release, which precedes 0.9, and this member does
-    /// not serve under them. A leader of 0.10 or later raises them at once. Under a leader of 0.9,
-    /// [finish the upgrade](crate::manual::operating#finishing-an-upgrade) to 0.9. If a member that
-    /// is down holds that back, transfer the leadership to this member.
+    /// The cluster still has the rules of this release, which precedes 0.10, and this member does
+    /// not serve under them. A leader of 0.11 or later raises them at once. Under a leader of 0.10,
+    /// [finish the upgrade](crate::manual::operating#finishing-an-upgrade) to 0.10. If a member
+    /// that is down holds that back, transfer the leadership to this member.
     Rules(Release),
 }
 

@@ -4,14 +4,10 @@
 //! Whether a set stores anything depends on the znode that it finds, which the submitting member
 //! may not have applied yet. Unless the member knows that the znode is persistent, it therefore
 //! accepts the set, and lists it in the entry's `ephemeral_steps`. The state machine then fails a
-//! set of any other znode with `OpError::NotRebuildable`. A member of 0.9 would ignore that list,
-//! and diverge, so under its rules the set is not checked again.
+//! set of any other znode with `OpError::NotRebuildable`.
 
 use crate::{
-    base::{
-        op::{Persistence, Txn},
-        release::Release,
-    },
+    base::op::{Persistence, Txn},
     core::{node::Node, request::SubmitError},
 };
 
@@ -33,8 +29,7 @@ impl Node {
                 Persistence::UnlessEphemeral(path)
                     if self.namespace.is_ephemeral(path) != Some(false) =>
                 {
-                    // A member of 0.9 would ignore the flag, and so apply what the others refuse.
-                    step.needs_ephemeral = self.namespace.release() >= Release::V0_10;
+                    step.needs_ephemeral = true;
                 }
                 Persistence::At(path) | Persistence::UnlessEphemeral(path) => {
                     return Err(SubmitError::NotRebuildable { path: path.to_owned() });

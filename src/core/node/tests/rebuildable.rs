@@ -132,11 +132,3 @@ fn a_set_is_judged_by_the_znode_that_it_finds_when_it_is_applied() {
         Err(RequestError::Op(OpError::InTxn { index: 2, cause }))
     );
 }
-
-#[test]
-fn the_log_has_no_check_that_a_member_of_the_previous_release_would_ignore() {
-    let mut cluster = cluster(Release::FLOOR);
-    cluster.write(id(1), set("/absent").into()).unwrap_err();
-    let Some(Command::PlainTxn { txn, .. }) = cluster.logged(id(1)).pop() else { panic!() };
-    assert!(txn.steps().all(|step| !step.needs_ephemeral));
-}

@@ -24,7 +24,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 
 #[test]
 fn an_entry_of_a_later_release_names_that_release() {
-    // `needs_release` has the major version in its upper 16 bits, so this is 0.99.
+    // `needs_release` has the major version in its upper 16 bits, so this is 0.109.
     let later = proto::EntryRecord { version: 2, needs_release: 99, ..Default::default() };
     // A command of an unknown kind (protobuf field 99), in an entry of the current version. Its
     // bytes are the length 3, the field's tag in two bytes, and the length of an empty value.
@@ -50,7 +50,7 @@ fn an_entry_of_a_later_release_names_that_release() {
     // Each case has the entry, the release that the member must name, and the end of its message.
     let cases = [
         (raised, Some(next), &remedy[..]),
-        (later, Some(Release { major: 0, minor: 99 }), "release 0.99 or later, on the same data"),
+        (later, Some(Release { major: 0, minor: 99 }), "release 0.109 or later, on the same data"),
         (unknown, Some(Release { major: 2, minor: 1 }), "release 2.1 or later, on the same data"),
         (unnamed, None, "applying it needs a later release"),
         (own, None, "applying it needs a later release"),
@@ -87,7 +87,7 @@ fn delay_ticks(cluster: &Cluster) -> usize {
     usize::try_from(cluster.config(id(1)).upgrade_delay_ticks()).expect("small")
 }
 
-/// Returns founders that run release 0.9, to be upgraded one by one.
+/// Returns founders that run release 0.10, to be upgraded one by one.
 fn earlier(founders: u64) -> Cluster {
     let mut cluster = Cluster::new(0);
     cluster.founders = (1..=founders).map(id).collect();
@@ -192,7 +192,7 @@ fn mixed_founders_start_with_the_rules_of_the_oldest_one() {
         (1..=3).for_each(|member| cluster.join(member));
         cluster.elect();
         cluster.run(3);
-        assert_eq!(in_force(&cluster), [Release::FLOOR; 3], "member {old} runs 0.9");
+        assert_eq!(in_force(&cluster), [Release::FLOOR; 3], "member {old} runs 0.10");
     }
 }
 
@@ -257,7 +257,11 @@ fn a_new_cluster_starts_its_zxids_at_the_wall_clock_and_an_upgraded_one_continue
     let wall_us = 1_000_000_000..=1_000_000_000 + new.now.as_micros() as u64 + 1;
     assert!(wall_us.contains(&new.node(id(1)).status().zxid.as_u64()));
 
-    let mut old = earlier(1);
+    let mut old = Cluster::new(0);
+    old.founders = vec![id(1)];
+    old.releases = [(id(1), Release::V0_9)].into();
+    old.join(1);
+    old.elect();
     old.write(id(1), create("/a")).expect("written");
     old.releases.clear();
     old.restart(id(1));
@@ -266,13 +270,13 @@ fn a_new_cluster_starts_its_zxids_at_the_wall_clock_and_an_upgraded_one_continue
     assert_eq!((status.release, status.zxid), (Release::NEWEST_RULES, Zxid::new(1)));
 }
 
-/// Returns a cluster under the rules of 0.8, whose leader leaves them as they are, as one of 0.9
+/// Returns a cluster under the rules of 0.9, whose leader leaves them as they are, as one of 0.10
 /// does. This leader has made its one proposal to raise them before they were lowered.
 fn below_the_floor() -> Cluster {
     let mut cluster = earlier(3);
     cluster.run(30);
     for node in cluster.nodes.values_mut() {
-        node.namespace.force_release(Release::V0_8);
+        node.namespace.force_release(Release::V0_9);
     }
     cluster
 }
@@ -284,7 +288,7 @@ fn below_the_floor_a_member_is_not_ready_and_logs_no_request() {
     cluster.node(member).config.fast_takeover = Some(Duration::from_millis(500));
     let status = cluster.node(member).status();
     let unready = status.check_ready().expect_err("it must not serve");
-    assert_eq!(unready, NotReady::Waiting(Waiting::Rules(Release::V0_8)));
+    assert_eq!(unready, NotReady::Waiting(Waiting::Rules(Release::V0_9)));
     assert!(unready.to_string().contains("`quorate finish-upgrade`"), "{unready}");
 
     let logged = cluster.logged(member).len();
@@ -320,15 +324,15 @@ fn a_new_leader_raises_the_rules_to_the_floor_and_then_serves_the_held_requests(
 
 #[test]
 fn a_cluster_on_old_stores_reaches_the_floor_beside_a_refused_member_and_goes_no_further() {
-    // A sole member that claims release 0.8 has no peer to refuse, and founds under its rules.
+    // A sole member that claims release 0.9 has no peer to refuse, and founds under its rules.
     let mut cluster = Cluster::new(0);
     cluster.founders = vec![id(1)];
-    cluster.releases = [(id(1), Release::V0_8), (id(2), Release::V0_8)].into();
+    cluster.releases = [(id(1), Release::V0_9), (id(2), Release::V0_9)].into();
     cluster.join(1);
     cluster.elect();
     cluster.join(2);
     cluster.change(id(1), Request::AddLearner(id(2))).expect("added");
-    assert_eq!(cluster.node(id(1)).status().release, Release::V0_8);
+    assert_eq!(cluster.node(id(1)).status().release, Release::V0_9);
 
     cluster.releases.remove(&id(1));
     cluster.restart(id(1));
@@ -347,13 +351,13 @@ fn a_cluster_on_old_stores_reaches_the_floor_beside_a_refused_member_and_goes_no
 #[test]
 fn a_member_among_peers_before_the_floor_names_them_until_they_are_upgraded() {
     let mut cluster = earlier(3);
-    cluster.releases = [(id(2), Release::V0_8), (id(3), Release::V0_8)].into();
+    cluster.releases = [(id(2), Release::V0_9), (id(3), Release::V0_9)].into();
     (1..=3).for_each(|member| cluster.restart(id(member)));
     cluster.run(100);
     let status = cluster.node(id(1)).status();
     let unready = status.check_ready().expect_err("it has no quorum").to_string();
-    let cause = "member 2 runs release 0.8, member 3 runs release 0.8";
-    assert!(unready.starts_with(cause) && unready.contains("to 0.9 first"), "{unready}");
+    let cause = "member 2 runs release 0.9, member 3 runs release 0.9";
+    assert!(unready.starts_with(cause) && unready.contains("to 0.10 first"), "{unready}");
 
     cluster.releases.remove(&id(2));
     cluster.restart(id(2));
@@ -361,7 +365,7 @@ fn a_member_among_peers_before_the_floor_names_them_until_they_are_upgraded() {
     cluster.run(50);
     let status = cluster.node(id(1)).status();
     assert_eq!(status.check_ready(), Ok(()));
-    assert!(status.warnings[0].starts_with("member 3 runs release 0.8, and"), "{status:?}");
+    assert!(status.warnings[0].starts_with("member 3 runs release 0.9, and"), "{status:?}");
 
     cluster.releases.clear();
     cluster.restart(id(3));

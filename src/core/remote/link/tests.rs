@@ -257,7 +257,7 @@ fn a_member_that_is_too_old_is_sent_nothing_and_left_with_the_remedy() {
         }
         let why = contact(&mut link, state).expect_err("it is too old");
         assert!(why.contains(&format!("has version {version}")), "{why}");
-        assert!(why.contains("upgrade the members to 0.9 first"), "{why}");
+        assert!(why.contains("upgrade the members to 0.10 first"), "{why}");
         assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
     }
 }

@@ -62,15 +62,15 @@ pub(crate) enum ClientPayload {
         /// that.
         takes_reports: bool,
     },
-    /// A request for a watch in a form that only a client before release 0.9 sends. The member
-    /// refuses that client.
-    ObsoleteWatch,
     /// Asks the member to check that the znode of a claim still exists, and to report its removal
     /// until [`Unwatch`](Self::Unwatch).
     Claim(Claim),
     /// Allows the member to send data until its frames on this connection have this many bytes in
     /// all. Has no response.
     ReceiveWindowEnd(u64),
+    /// The receive window of a client whose release precedes the floor. Has no effect, so the member
+    /// refuses the client's first request.
+    OutdatedWindow,
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum. Has no
     /// response.
     Shorten {
@@ -109,8 +109,8 @@ impl ClientMessage {
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_proto());
-        // The receive window precedes the first request of a connection, so a member of a later
-        // release can decide from this whether to serve the client.
+        // The receive window precedes the first request of a connection, so the member decides
+        // from this whether to serve the client.
         let is_window = matches!(self.what, ClientPayload::ReceiveWindowEnd(_));
         let release = if is_window { Release::OWN.to_u32() } else { 0 };
         put_delimited(out, &proto::ClientMessageRecord { number: self.number, release, kind });
@@ -125,8 +125,14 @@ impl ClientMessage {
     fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
         let proto = proto::ClientMessageRecord::decode_length_delimited(bytes);
         let proto = proto.map_err(|_| ProtocolError("request"))?;
-        let what =
-            proto.kind.and_then(ClientPayload::from_proto).ok_or(ProtocolError("request"))?;
+        let what = match proto.kind.and_then(ClientPayload::from_proto) {
+            Some(ClientPayload::ReceiveWindowEnd(_))
+                if Release::from_field(proto.release) < Release::FLOOR =>
+            {
+                ClientPayload::OutdatedWindow
+            }
+            what => what.ok_or(ProtocolError("request"))?,
+        };
         Ok(Self { number: proto.number, what })
     }
 }
@@ -140,20 +146,20 @@ impl ClientPayload {
             Self::Watch { watch, content, takes_edits, takes_reports } => {
                 Proto::Watch(proto::WatchAsk {
                     content: *content,
-                    // Without this, a member of release 0.9 would not split large transactions.
+                    // Without this, a member of release 0.10 would refuse the client.
                     in_parts: true,
                     takes_edits: *takes_edits,
                     takes_reports: *takes_reports,
                     ..watch_to_proto(watch)
                 })
             }
-            Self::ObsoleteWatch => Proto::Watch(proto::WatchAsk::default()),
             Self::Claim(claim) => Proto::Claim(proto::ClaimAsk {
                 session: claim.session.as_u64(),
                 path: text_to_bytes(claim.path.as_str()),
                 as_of: claim.as_of.as_u64(),
             }),
             Self::ReceiveWindowEnd(bytes) => Proto::WindowEnd(*bytes),
+            Self::OutdatedWindow => Proto::WindowEnd(0),
             // This reuses the protobuf message of a keep-alive, which has the same fields.
             Self::Shorten { session, epoch, ttl } => Proto::Shorten(proto::KeepAlive {
                 session: session.as_u64(),
@@ -184,7 +190,6 @@ impl ClientPayload {
         use client_message_record::Kind as Proto;
         Some(match proto {
             Proto::Read(proto) => Self::Read(read_from_proto(proto)?),
-            Proto::Watch(proto) if is_obsolete(&proto) => Self::ObsoleteWatch,
             Proto::Watch(proto) => {
                 let proto::WatchAsk { content, takes_edits, takes_reports, .. } = proto;
                 Self::Watch { watch: watch_from_proto(proto)?, content, takes_edits, takes_reports }
@@ -276,7 +281,6 @@ fn request_txn_to_proto(txn: &Txn) -> proto::TxnRecord {
     proto::TxnRecord { is_of_application, has_sets_of_recipe: false, ..txn_to_proto(txn) }
 }
 
-/// A client of 0.9 does not tell the writes of its recipes from others, so all count as those.
 fn request_txn_from_proto(proto: proto::TxnRecord) -> Option<Txn> {
     let is_of_application = proto.is_of_application;
     // Only a member can tell whether the rules in force allow these flags.
@@ -465,13 +469,6 @@ fn watch_to_proto(watch: &Watch) -> proto::WatchAsk {
         credit: watch.credit,
         ..proto::WatchAsk::default()
     }
-}
-
-/// Returns whether only a client before release 0.9 can have sent this (docs/design/remote.md,
-/// "Supported releases").
-fn is_obsolete(watch: &proto::WatchAsk) -> bool {
-    let is_of_follower = watch.content || watch.takes_edits;
-    !watch.in_parts || watch.is_claim || (is_of_follower && !watch.takes_reports)
 }
 
 fn watch_from_proto(proto: proto::WatchAsk) -> Option<Watch> {

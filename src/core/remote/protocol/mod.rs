@@ -54,5 +54,5 @@ impl<T> Iterator for FrameItems<T> {
 
 /// The protocol version, which a member reports in its state.
 pub(crate) const PROTOCOL_VERSION: u32 = 6;
-/// The oldest version of a member that a client uses: that of `Release::FLOOR`.
+/// The oldest version of a member that a client uses: that of 0.9 and later releases.
 pub(crate) const PROTOCOL_VERSION_MIN: u32 = 6;

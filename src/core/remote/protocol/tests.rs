@@ -1,7 +1,7 @@
 //! Tests that every protocol message round-trips, and that invalid input is rejected.
 //!
 //! An *ask* is a message from a client, and a *tell* one from a member. The file `version_6.txt`
-//! has one line for each, with that word and the encoding of release 0.9 in hexadecimal. The values
+//! has one line for each, with that word and its encoding in hexadecimal. The values
 //! in the samples are arbitrary, but that file pins them and their order.
 
 use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
@@ -390,7 +390,7 @@ fn truncated_messages_are_refused() {
 /// Pins the encoding of each message, which later releases must still read and send. Add a line for
 /// a new message, and never change an existing one.
 #[test]
-fn the_messages_of_release_0_9_are_read_and_written() {
+fn the_messages_of_version_6_are_read_and_written() {
     let recorded = |kind: &'static str| {
         let lines = include_str!("version_6.txt").lines();
         Vec::from_iter(lines.filter_map(|line| line.strip_prefix(kind)).map(from_hex))
@@ -398,15 +398,19 @@ fn the_messages_of_release_0_9_are_read_and_written() {
     assert_eq!((recorded("ask ").len(), recorded("tell ").len()), (asks().len(), tells().len()));
 
     for (bytes, mut what) in recorded("ask ").into_iter().zip(asks()) {
-        let ask = ClientMessage::all(bytes.clone()).next().unwrap().unwrap();
-        // A cluster with an anchor must go on accepting every write of such a client.
+        // The file lacks the client's release, and has the transactions of recipes.
+        let record = proto::ClientMessageRecord::decode_length_delimited(bytes.clone()).unwrap();
+        let record = proto::ClientMessageRecord { release: Release::FLOOR.to_u32(), ..record };
+        let ask = ClientMessage::all(record.encode_length_delimited_to_vec().into())
+            .next()
+            .unwrap()
+            .unwrap();
         if let ClientPayload::Request(Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }) =
             &mut what
         {
             *txn = txn.clone().for_recipe();
         }
         assert_eq!(ask.what, what);
-        // Release 0.9 skips the field with the client's release, and does not write it.
         let record = proto::ClientMessageRecord { release: 0, ..record_of(&ask) };
         assert_eq!(record.encode_length_delimited_to_vec(), bytes, "{ask:?}");
     }
@@ -429,25 +433,17 @@ fn a_client_names_its_release_with_its_receive_window_and_nowhere_else() {
 }
 
 #[test]
-fn the_watches_that_only_an_old_client_sends_are_recognized() {
-    // Each is a watch on `/a`. The fields that follow its credit (`5001`) are named.
-    for (hex, is_obsolete) in [
-        // Release 0.4: none.
-        ("0a08014a061a022f615001", true),
-        // Release 0.5: `in_parts` and `is_claim`.
-        ("0e08024a0a1a022f61500160016801", true),
-        // A new follower of release 0.8: `content` and `in_parts`.
-        ("0e08014a0a1a022f61500158016001", true),
-        // Its resumed follower of a value: `in_parts` and `takes_edits`.
-        ("0e08014a0a1a022f61500160017001", true),
-        // The same two of release 0.9, which adds `takes_reports`.
-        ("1008014a0c1a022f615001580160017801", false),
-        ("1008014a0c1a022f615001600170017801", false),
-        // A plain watch of release 0.9: `in_parts`.
-        ("0c08014a081a022f6150016001", false),
+fn the_window_of_a_client_before_the_floor_is_recognized() {
+    let window = ClientPayload::ReceiveWindowEnd(9);
+    for (release, expected) in [
+        (0, ClientPayload::OutdatedWindow),
+        (Release::V0_9.to_u32(), ClientPayload::OutdatedWindow),
+        (Release::FLOOR.to_u32(), window.clone()),
+        (u32::MAX, window.clone()),
     ] {
-        let ask = ClientMessage::all(from_hex(hex)).next().unwrap().unwrap();
-        assert_eq!(ask.what == ClientPayload::ObsoleteWatch, is_obsolete, "{hex}");
+        let sent = record_of(&ClientMessage::unnumbered(window.clone()));
+        let bytes = proto::ClientMessageRecord { release, ..sent }.encode_length_delimited_to_vec();
+        assert_eq!(ClientMessage::all(bytes.into()).next().unwrap().unwrap().what, expected);
     }
 }
 

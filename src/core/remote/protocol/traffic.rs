@@ -46,11 +46,10 @@ impl ClientPayload {
                 | Request::SetVoterList(_)
                 | Request::FinishUpgrade => TrafficClass::Windowed,
             },
-            Self::Read(_) | Self::Watch { .. } | Self::ObsoleteWatch | Self::Admin(_) => {
-                TrafficClass::Windowed
-            }
+            Self::Read(_) | Self::Watch { .. } | Self::Admin(_) => TrafficClass::Windowed,
             Self::Claim(_) => TrafficClass::ClaimCheck,
             Self::ReceiveWindowEnd(_)
+            | Self::OutdatedWindow
             | Self::Shorten { .. }
             | Self::EndScan(_)
             | Self::Credit(_)

@@ -411,10 +411,12 @@ impl RemoteServer {
         }
 
         match what {
-            ClientPayload::Request(_) | ClientPayload::Read(_) if !client.has_window => {
+            ClientPayload::Request(_) | ClientPayload::Read(_) | ClientPayload::Watch { .. }
+                if !client.has_window =>
+            {
                 self.refuse_old_client(id, number, node, routes);
             }
-            ClientPayload::ObsoleteWatch => self.refuse_old_client(id, number, node, routes),
+            ClientPayload::OutdatedWindow => {}
             ClientPayload::Request(request) => {
                 let submitted = client.request(number, request, node);
                 self.route_or_refuse(id, number, submitted, node, routes);

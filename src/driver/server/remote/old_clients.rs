@@ -1,15 +1,8 @@
-//! The refusal of clients before release 0.9 (docs/design/remote.md, "Supported releases").
+//! The refusal of clients before the floor (docs/design/remote.md, "Supported releases").
 //!
-//! An old client shows itself by a request before its window or a watch without `in_parts` (up to
-//! 0.4), by a watch with `is_claim` (0.5), or by the watch of a follower without `takes_reports`
-//! (up to 0.8). Serving one up to 0.5 would let it miss the removal of a claim. A client of 0.6 to
-//! 0.8 that starts no follower sends the same requests as one of 0.9, and is served like one. Admin
-//! requests, such as for the status, are answered for any release.
-//!
-//! The member tells the client that its sessions have moved, refuses the request with the remedy,
-//! and sends a state that refuses clients. Closing the connection would not be enough: the client
-//! would attach its sessions again, and so renew claims that no member tracks. The sessions
-//! themselves are left to expire, because the client may not get these messages.
+//! A supported client names its release with its receive window, before its first request. Any
+//! other client gets a refusal of that request with the remedy, and a state that makes it leave.
+//! Admin requests, such as for the status, are answered for any release.
 
 use std::{mem, time::Duration};
 
@@ -18,11 +11,7 @@ use slog::{Logger, warn};
 use super::RemoteServer;
 use crate::{
     base::release::Release,
-    core::{
-        node::Node,
-        remote::ServerPayload,
-        request::{Detach, SubmitError},
-    },
+    core::{node::Node, remote::ServerPayload, request::SubmitError},
     driver::dispatch::{ids::ConnectionId, routes::Routes},
 };
 
@@ -38,7 +27,7 @@ pub(super) struct RefusalLog {
 }
 
 impl RemoteServer {
-    /// Stops serving a client whose request `number` shows that its release is too old.
+    /// Stops serving a client that has sent the request `number` without naming a supported release.
     pub(super) fn refuse_old_client(
         &mut self,
         id: ConnectionId,
@@ -49,15 +38,6 @@ impl RemoteServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         self.refusal_log.count += 1;
         self.refusal_log.address = mem::take(&mut client.address);
-
-        // A client that guards its claims with watches acts as their holder before the member has
-        // confirmed those. If it kept its sessions, each reconnect would renew claims that no
-        // member tracks. `Moved` makes it give them up, and their znodes stay until they expire.
-        let sessions = client.sessions.iter().map(|(&session, attached)| (session, attached.epoch));
-        for (session, epoch) in Vec::from_iter(sessions) {
-            let cause = Detach::Moved;
-            self.send_unsolicited(id, ServerPayload::Detached { session, epoch, cause });
-        }
 
         let why = format!(
             "this client is too old for a member of release {}: upgrade the client to {} or later",

@@ -216,8 +216,8 @@ fn witnesses(znodes: &Znodes) -> Vec<(&Path, CandidateData<'_>)> {
 }
 
 const MARKER: &str = "quorate:scheduler ";
-/// Begins the id of a candidate. Release 0.9 refuses to request a run for a given time while a
-/// candidate lacks it.
+/// Begins the id of a candidate. Leaders of all supported releases count its `-` when they set
+/// their sign.
 const ID_PREFIX: &str = "v6-";
 /// The sign in the leader's id for long runs.
 const HEAVY: char = '+';

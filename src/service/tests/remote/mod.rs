@@ -618,7 +618,7 @@ fn a_member_survives_any_input_from_a_client() {
         ConnectionEvent::Connected(Identities::none()),
         ConnectionEvent::Message(Box::new(window)),
     ];
-    out.connection_events(&line, opening.clone());
+    out.connection_events(&line, opening);
     // The seed is arbitrary, and so is the id of the queue above, which no other connection has.
     let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
     let mut below = |n: usize| draw.index(n);
@@ -633,13 +633,8 @@ fn a_member_survives_any_input_from_a_client() {
             frame[at] ^= 1 << below(8);
         }
         for ask in ClientMessage::all(frame.freeze()).flatten() {
-            let is_refused = ask.what == ClientPayload::ObsoleteWatch;
             taken += 1;
             out.connection_events(&line, vec![ConnectionEvent::Message(Box::new(ask))]);
-            // The member would ignore all further messages.
-            if is_refused {
-                out.connection_events(&line, opening.clone());
-            }
         }
         if below(20) == 0 {
             out.step();

@@ -461,7 +461,7 @@ fn an_instance_that_has_lost_all_permissions_leaves_its_queues() {
 #[test]
 fn a_release_a_resignation_and_a_removal_report_that_the_rules_of_0_9_deny_them() {
     for is_remote in [false, true] {
-        let builder = Cluster::builder().config(|config| config.release(Release::V0_9));
+        let builder = Cluster::builder().nodes(1).config(|config| config.release(Release::V0_9));
         let fleet = &mut Fleet::of(builder.outside(is_remote));
         let service = fleet.service(0);
         let held = fleet.acquire(&service.lock("/lock"));

@@ -566,7 +566,7 @@ fn a_request_with_a_response_in_chunks_counts_until_the_last_one() {
 
 #[test]
 fn the_chunks_of_an_image_in_flight_are_those_that_the_link_carries_in_100_ms() {
-    // A member of 0.9 sends chunks of 1 MiB.
+    // A member may send chunks of 1 MiB.
     for (chunk_ms, kib, expected) in [(0, 256, 8), (0, 1_024, 2), (45, 256, 2), (2_000, 256, 1)] {
         let data = bytes::Bytes::from(vec![0; kib << 10]);
         let mut link = connected_link();
