@@ -41,6 +41,10 @@ install_kubernetes() {
     done
 }
 
+install_kazoo() {
+    python3 -c "import kazoo" 2>/dev/null || python3 -m pip install --break-system-packages kazoo
+}
+
 install_helm() {
     ! command -v helm >/dev/null || return 0
     curl --fail --location https://get.helm.sh/helm-v4.2.0-linux-amd64.tar.gz |
@@ -71,7 +75,10 @@ for job in "$@"; do
         cargo_tool cargo-fuzz 0.13.2
         ;;
     mutation) python3 -m pip install --break-system-packages tree-sitter tree-sitter-rust ;;
-    compatibility) packages patch ;;
+    compatibility)
+        packages patch
+        install_kazoo
+        ;;
     packaging)
         packages protobuf-compiler systemd
         rustup component add clippy rustfmt
@@ -100,7 +107,7 @@ for job in "$@"; do
             chromium chromium-driver postgresql pgbouncer prometheus \
             zookeeper libzookeeper-mt-dev default-jdk-headless libcurator-recipes-java \
             libcurator-discovery-java libslf4j-java libnetty-java libsnappy-java
-        python3 -c "import kazoo" 2>/dev/null || python3 -m pip install --break-system-packages kazoo
+        install_kazoo
         install_kubernetes
         install_helm
         install_seaweedfs

@@ -5,8 +5,8 @@
 # The checks build in the usual target directory, with the lock file and the profiles of this tree,
 # so they reuse the builds of the other steps.
 
-release=0.9
-commit=3f77aaebfc8315e6828953e3d24baac6a2ad5034
+release=0.10
+commit=d521f4ea72c8f01c77c0d3ee1d1bbb7ec9eae935
 # The other members of the workspace of that release.
 packages=(cli examples/embedding testkit tests tests/programs/service tests/zookeeper)
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then

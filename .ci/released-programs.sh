@@ -100,8 +100,8 @@ adapt_anchors() {
     cat >anchors/src/lib.rs <<'LIBRARY'
 #[doc = include_str!("../README.md")]
 pub mod readme {}
-#[doc = include_str!("../../docs/anchor-platforms.md")]
-pub mod platforms {}
+#[doc = include_str!("../../docs/anchors.md")]
+pub mod anchors {}
 LIBRARY
     cp "$tree/anchors/Cargo.lock" anchors
     edit 's/^name = "quorate-anchors"$/name = "released-anchors-programs"/' "$manifest"

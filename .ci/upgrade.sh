@@ -9,6 +9,13 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/release.sh
 
+python=${INTEROP_PYTHON:-python3}
+if ! "$python" -c "import kazoo" 2>/dev/null; then
+    echo "missing: kazoo for $python" >&2
+    echo "install: pip install kazoo, or name another Python in INTEROP_PYTHON" >&2
+    exit 1
+fi
+
 work=$target/release-$release
 export_release "$work/source"
 cp Cargo.lock "$work/source"
@@ -38,5 +45,6 @@ build "$tree" "$work/new"
 
 python3 -B tests/upgrade/roll_members.py "$release" "$newest_rules" "$work/old" "$work/new"
 python3 -B tests/upgrade/roll_services.py "$release" "$newest_rules" "$work/old" "$work/new"
+"$python" -B tests/upgrade/roll_servers.py "$release" "$newest_rules" "$work/old" "$work/new"
 python3 -B tests/upgrade/earlier_rules.py "$work/old" "$work/new"
 python3 -B tests/upgrade/share_schedule.py "$work/old" "$work/new"

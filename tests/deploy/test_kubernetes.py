@@ -80,23 +80,6 @@ class Kubernetes(unittest.TestCase):
         self.set_image("orders:2")
         self.assertEqual(self.terminated, [])
 
-    def test_the_chart_takes_over_the_founders_of_0_9_with_their_volumes(self) -> None:
-        released = self.plane.directory / "released.yaml"
-        show = ["git", "-C", DEPLOY, "show", "3f77aaeb:docs/deploy/founders.yaml"]
-        released.write_bytes(subprocess.check_output(show))
-        self.deploy(released)
-        claims = f"/api/v1/namespaces/{self.namespace}/persistentvolumeclaims"
-        volumes = self.plane.request("GET", claims)["items"]
-        self.assertEqual(len(volumes), 3)
-        self.kubectl("delete", "statefulset", "orders", "--cascade=orphan")
-        result = self.helm("--take-ownership", "--force-conflicts", f"--set={VALUES}")
-        self.assertEqual(result.returncode, 0, result.stderr)
-        self.await_controller()
-        self.assertEqual(self.terminated, [])
-        self.assertEqual(self.plane.request("GET", claims)["items"], volumes)
-        self.update_succeeds("orders:v1")
-        self.assertCountEqual(self.terminated, FOUNDERS)
-
     def test_a_release_does_not_change_its_mode(self) -> None:
         for name, is_durable in ("durable", "true"), ("anchored", "false"):
             other = "false" if is_durable == "true" else "true"

@@ -1,13 +1,13 @@
-"""Upgrades a server while a leader of 0.9 still has the rules of 0.8.
+"""Upgrades a server while a leader of 0.10 still has the rules of 0.9.
 
 earlier_rules.py OLD_DIR NEW_DIR
 
-Each directory is the output of a Cargo build, with `quorate`. The servers start with release 0.9 on
-copies of tests/stores/0.8, and server 2 is upgraded. Exits with 0 if:
+Each directory is the output of a Cargo build, with `quorate`. The servers start with release 0.10 on
+copies of tests/stores/0.9, and server 2 is upgraded. Exits with 0 if:
 
 - server 2 is not ready, and `health` and `status` say why;
 - `finish-upgrade` needs the superuser;
-- it raises the rules to 0.9, although it is given only the address of server 2;
+- it raises the rules to 0.10, although it is given only the address of server 2;
 - if server 3 is down instead, it fails and names a transfer of the leadership, which raises them;
 - server 2 then serves, and repeating the command fails, because 1 and 3 hold back the next step.
 """
@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 from command import Command
 from roll_services import free_addresses, wait_until
 
-STORES = Path(__file__).resolve().parents[1] / "stores/0.8"
+STORES = Path(__file__).resolve().parents[1] / "stores/0.9"
 # ZooKeeper's digest of `super:test`.
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 ATTEMPTS_MAX = 5
@@ -69,7 +69,7 @@ def started(numbers: list[int], old: str, new: str) -> Iterator[Servers]:
                 servers.start(number, old)
             first = servers.superuser(1, new)
             wait_until("leader 1", lambda: first.run("transfer-leader", "1").returncode == 0)
-            first.expect_rules("0.8")
+            first.expect_rules("0.9")
             yield servers
         finally:
             for number in list(servers.processes):
@@ -85,7 +85,7 @@ def upgrade_follower(servers: Servers, new: str) -> bool:
     servers.start(2, new)
     wait_until("server 2 to know a leader", lambda: second.status().get("leader") is not None)
     status = second.result("status")
-    if (status["leader"], status["release"]) != (1, "0.8"):
+    if (status["leader"], status["release"]) != (1, "0.9"):
         return False
 
     remedy = "finish-upgrade"
@@ -99,7 +99,7 @@ def upgrade_follower(servers: Servers, new: str) -> bool:
 
 def finish(servers: Servers, new: str) -> None:
     Command(new, servers.addresses).expect_refusal("requires a superuser")
-    pending = servers.superuser(2, new).expect_finish("0.8", "0.9")["upgrade"]
+    pending = servers.superuser(2, new).expect_finish("0.9", "0.10")["upgrade"]
     if pending["held_back_by"] != [1, 3]:
         raise SystemExit(f"servers 1 and 3 must hold back the next upgrade: {pending}")
 
@@ -108,7 +108,7 @@ def transfer(servers: Servers, new: str) -> None:
     remedy = "`quorate transfer-leader 2`"
     for number in 1, 2:
         command = servers.superuser(number, new)
-        command.expect_refusal("the rules of 0.8 stay in force", servers.addresses[2], remedy)
+        command.expect_refusal("the rules of 0.9 stay in force", servers.addresses[2], remedy)
     result = servers.superuser(1, new).run("transfer-leader", "2")
     if result.returncode != 0:
         raise SystemExit(f"the remedy has failed: {result}")
@@ -120,7 +120,7 @@ def check_serves(servers: Servers, new: str) -> None:
     second.run("set", "/served", "").check_returncode()
     for number in 1, 2:
         command = servers.superuser(number, new)
-        command.expect_refusal("the rules of 0.9 stay in force", *servers.addresses[::2])
+        command.expect_refusal("the rules of 0.10 stay in force", *servers.addresses[::2])
 
 
 def main(old: str, new: str) -> None:
@@ -133,7 +133,7 @@ def main(old: str, new: str) -> None:
                     break
         else:
             raise SystemExit(f"server 1 has lost its leadership in all {ATTEMPTS_MAX} attempts")
-        print(f"with servers {numbers}, the upgraded one gets the rules of 0.9", flush=True)
+        print(f"with servers {numbers}, the upgraded one gets the rules of 0.10", flush=True)
 
 
 if __name__ == "__main__":
