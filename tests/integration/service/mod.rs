@@ -22,6 +22,7 @@ mod fenced;
 mod fixture;
 mod followers;
 mod in_process;
+mod invoices;
 mod jobs;
 mod lifetimes;
 mod locks;
