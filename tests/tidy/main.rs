@@ -13,6 +13,7 @@ mod names;
 mod one_way;
 mod quotations;
 mod references;
+mod secrets;
 mod sizes;
 mod source;
 mod texts;
@@ -130,6 +131,15 @@ fn the_table_of_modules_is_true() {
 fn every_guarantee_has_a_test_that_is_not_ignored() {
     let page = documents().into_iter().find(|page| page.path == "docs/design/testing.md");
     report(guarantees::unguarded(&page.expect("it is in the manual"), all_code()));
+}
+
+#[test]
+fn suggested_commands_make_private_secrets() {
+    let mut shown = documents();
+    shown.retain(|page| page.path.ends_with(".md"));
+    let is_product = |file: &&Source| !file.path.contains("tests");
+    let files = shown.iter().chain(all_code()).filter(is_product);
+    report(files.flat_map(secrets::readable_by_all).collect());
 }
 
 #[test]

@@ -48,8 +48,9 @@ pub(super) fn with_secrets(
         let secret = ClusterSecret::from_file(file);
         secret.map_err(|error| environment.invalid(variable, with_causes(&error)))
     };
-    let remedy = "set it to a file with the members' secret, such as the output of \
-        `openssl rand -hex 32`, or to `off` if the program sets certificates";
+    let remedy = "set it to a file with the members' secret, as from \
+        `(umask 077; openssl rand -hex 32 > secret)`, or to `off` if the program sets \
+        certificates";
     let file = environment.required("SECRET_FILE", remedy)?;
     if file != OFF {
         builder = builder.secret(read("SECRET_FILE", file)?);

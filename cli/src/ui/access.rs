@@ -32,7 +32,8 @@ impl Token {
         if !(16..=256).contains(&token.len()) || !token.chars().all(is_allowed) {
             return Err(Failure::in_file(
                 file,
-                "must have 16 to 256 letters, digits, `-` or `_`, as from `openssl rand -hex 16`",
+                "must have 16 to 256 letters, digits, `-` or `_`, as from \
+                 `(umask 077; openssl rand -hex 16 > token)`",
             ));
         }
         Ok(Self(token.to_owned()))

@@ -250,8 +250,8 @@ pub enum TcpError {
     /// members [a secret](crate::manual::securing#a-secret).
     #[error(
         "{} needs a secret or certificates, or anyone who reaches it could read, change and join \
-         the cluster. Run `openssl rand -hex 32 > secret` once, copy that file to all members, and \
-         add `.secret(quorate::tcp::ClusterSecret::from_file(\"secret\")?)` to the builder, or set \
+         the cluster. Run {MAKE_SECRET} once, copy that file to all members, and add \
+         `.secret(quorate::tcp::ClusterSecret::from_file(\"secret\")?)` to the builder, or set \
          `TcpOptions::secret`. If the cluster already runs without one, roll it out together with \
          `.accept_unproven(true)`, and then remove that",
         address.map_or("a member on the application's `Streams`".to_owned(), |address| {
@@ -297,10 +297,10 @@ pub enum TcpError {
         /// The invalid part of the list.
         peers: String,
     },
-    /// A secret is too short to resist guessing. Generate one with `openssl rand -hex 32`.
+    /// A secret is too short to resist guessing. Generate [a random
+    /// one](crate::manual::securing#a-secret).
     #[error(
-        "secret must be at least {min} bytes long, but has {actual}: generate one with `openssl \
-         rand -hex 32`"
+        "secret must be at least {min} bytes long, but has {actual}: generate one with {MAKE_SECRET}"
     )]
     ShortSecret {
         /// The length of the secret in bytes.
@@ -341,7 +341,7 @@ pub enum TcpError {
     /// A client secret is also a secret of the members. Generate a separate one for clients.
     #[error(
         "a client secret must differ from the secrets of members, or clients could act as members: \
-         generate one with `openssl rand -hex 32`"
+         generate one with `(umask 077; openssl rand -hex 32 > client-secret)`"
     )]
     SharedClientSecret,
     /// Another running member uses the same [`Streams`]. Create one for each member.
@@ -349,6 +349,7 @@ pub enum TcpError {
     StreamsTaken,
 }
 
+const MAKE_SECRET: &str = "`(umask 077; openssl rand -hex 32 > secret)`";
 const DAY_MS: u64 = 86_400_000;
 
 #[cfg(test)]

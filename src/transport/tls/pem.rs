@@ -88,8 +88,8 @@ const TRUSTED: &str = "the file has sections TRUSTED CERTIFICATE, whose trust se
     OpenSSL obeys: use the plain bundle, or convert a certificate with `openssl x509 -in FILE -out \
     plain.pem`";
 const UTF_16: &str = "the file is in UTF-16: save it as ASCII or UTF-8";
-const JKS: &str = "the file is a Java key store, but must be PEM: convert it with `keytool \
-    -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12` and `openssl \
-    pkcs12 -in store.p12 -nodes -out store.pem`";
+const JKS: &str = "the file is a Java key store, but must be PEM: convert it with `(umask 077; \
+    keytool -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12)` and \
+    `openssl pkcs12 -in store.p12 -nodes -out store.pem`";
 const DER: &str = "the file is PKCS #12 or DER, but must be PEM: convert it with `openssl pkcs12 \
     -in FILE -nodes -out store.pem` or `openssl x509 -inform DER -in FILE -out certificate.pem`";
