@@ -26,6 +26,19 @@ fn service(server: &Server) -> Service {
 }
 
 #[test]
+fn an_export_and_a_labelled_backup_of_0_10_are_read_whole() {
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stores/0.10/commands");
+    let [backup, file] = ["backup", "export.jsonl"].map(|name| format!("{stored}/{name}"));
+    let lines = fs::read_to_string(&file).unwrap();
+    let server = Server::start();
+    assert_exit(&as_super(&server, &["load", &file]), 0, "");
+    assert_eq!(export(&server, &["/app"]), lines);
+    assert_eq!(export(&server, &["/app", "--backup", &backup]), lines);
+    // Only the label has the cluster's name.
+    assert_exit(&server.run(&["restore", &backup, "--data", &server.path("new")]), 0, "orders");
+}
+
+#[test]
 fn a_round_trip_keeps_values_acls_and_ttls() {
     let [from, to] = [Server::start(), Server::start()];
     let service = service(&from);

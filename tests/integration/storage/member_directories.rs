@@ -13,7 +13,7 @@ use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{FLOOR, V0_3, copy, listing, path, stores},
+    releases::{FLOOR, V0_3, V0_10, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
@@ -41,6 +41,11 @@ fn members_keep_their_identity_and_data(release: Release) {
         assert_eq!(status.members[&status.id].voter, index < VOTERS);
         // Newer rules take effect only after all members have run their release for an hour.
         assert_eq!(status.release, FLOOR);
+        if release >= V0_10 {
+            let stored = fs::read_to_string(stored.join("addresses")).expect("the addresses");
+            let voters = stored.lines().take(VOTERS).map(str::to_owned).collect();
+            assert_eq!(status.voter_list.addresses, voters);
+        }
 
         // 7 is the last value that `tests/stores/common` has written. The linearizable read also
         // brings the view up to date.

@@ -40,6 +40,7 @@ mod compaction;
 #[cfg(unix)]
 mod deletion;
 mod floor;
+mod lasting;
 mod lines;
 mod member_directories;
 mod outcomes;

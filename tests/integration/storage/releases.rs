@@ -33,7 +33,7 @@ use quorate::{
 };
 use tempfile::TempDir;
 
-use super::{outcomes, ranges, recipes, values_and_records};
+use super::{lasting, outcomes, ranges, recipes, values_and_records};
 
 pub(crate) const V0_1: Release = Release { major: 0, minor: 1 };
 pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
@@ -143,6 +143,9 @@ fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
     check_recovered(&mut cluster, release, stored);
     if release >= V0_5 {
         values_and_records::check_recovered(&first_host(&cluster).node().view(), release);
+    }
+    if release >= V0_10 {
+        lasting::check(&first_host(&cluster).node().view());
     }
 
     let client = cluster.client(numbers()[1]);
