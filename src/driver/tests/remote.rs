@@ -15,8 +15,8 @@ use crate::{
     core::{
         remote::{ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue, ServerPayload},
         request::{
-            AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Detach, Read,
-            ReadOp, ReadOutcome, Request, Seq, SubmitError, Watch,
+            AdminRequest, Caller, Claim, ClaimStatus, ClientKind, ClientLoads, Read, ReadOp,
+            ReadOutcome, Request, Seq, SubmitError, Watch,
         },
     },
 };

@@ -24,7 +24,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 
 #[test]
 fn an_entry_of_a_later_release_names_that_release() {
-    // `needs_release` has the major version in its upper 16 bits, so this is 0.109.
+    // `needs_release` has the major version in its upper 16 bits, so this is 0.99.
     let later = proto::EntryRecord { version: 2, needs_release: 99, ..Default::default() };
     // A command of an unknown kind (protobuf field 99), in an entry of the current version. Its
     // bytes are the length 3, the field's tag in two bytes, and the length of an empty value.
@@ -50,7 +50,7 @@ fn an_entry_of_a_later_release_names_that_release() {
     // Each case has the entry, the release that the member must name, and the end of its message.
     let cases = [
         (raised, Some(next), &remedy[..]),
-        (later, Some(Release { major: 0, minor: 99 }), "release 0.109 or later, on the same data"),
+        (later, Some(Release { major: 0, minor: 99 }), "release 0.99 or later, on the same data"),
         (unknown, Some(Release { major: 2, minor: 1 }), "release 2.1 or later, on the same data"),
         (unnamed, None, "applying it needs a later release"),
         (own, None, "applying it needs a later release"),

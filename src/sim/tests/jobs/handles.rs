@@ -58,7 +58,8 @@ impl Fleet {
     /// Replaces the ACL of `path` with one that grants `rights` to everyone.
     fn grant_only(&mut self, path: &str, rights: Rights) {
         let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
-        self.wait(self.client(2).set_acl(&path.parse().unwrap(), acl, None)).unwrap();
+        let client = self.client(self.nodes.len() - 1);
+        self.wait(client.set_acl(&path.parse().unwrap(), acl, None)).unwrap();
     }
 }
 

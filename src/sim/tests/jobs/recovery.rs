@@ -19,7 +19,7 @@ use crate::{
 /// Returns one log for all three machines.
 fn capture_log(fleet: &Fleet) -> LogCapture {
     let log = LogCapture::default();
-    for index in 0..3 {
+    for index in 0..fleet.nodes.len() {
         fleet.client(index).shared().set_logger(log.logger());
     }
     log
