@@ -41,7 +41,11 @@ class Ensemble:
             (data / "myid").write_text(f"{number}\n")
             (data / "initialize").touch()
             # The changelog has this key added before the upgrade, so the old build must take it.
-            keys = [f"dataDir={data}", f"quorate.secretFile={home}/secret", "KEY=true"]
+            keys = [
+                f"dataDir={data}",
+                f"quorate.secretFile={home}/secret",
+                "quorate.allowAnonymousClients=true",
+            ]
             (data / "zoo.cfg").write_text("\n".join([*keys, *servers, ""]))
 
     def start(self, number: int, build: str) -> None:
