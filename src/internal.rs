@@ -118,6 +118,12 @@ pub fn with_cluster_name(config: ConfigBuilder, name: &str) -> ConfigBuilder {
     config.cluster_name(name)
 }
 
+/// Tells a member whether its transport leads nowhere. Such a founder waits for a request, but does
+/// not listen for an existing cluster.
+pub fn with_unreachable(config: ConfigBuilder, is_unreachable: bool) -> ConfigBuilder {
+    config.unreachable(is_unreachable)
+}
+
 /// Returns the name of the member's cluster, if the member knows it.
 pub fn cluster_name(status: &Status) -> Option<&str> {
     status.cluster_name.as_deref()

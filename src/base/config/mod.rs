@@ -94,6 +94,8 @@ pub struct Config {
     pub(crate) frame_bytes_max: Option<usize>,
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
+    /// Whether the transport leads nowhere, so that a founder need not listen for a cluster.
+    pub(crate) is_unreachable: bool,
     /// Whether the node may bootstrap, if its owner has checked for an existing cluster in place of
     /// the node. With `None`, the node checks by itself.
     pub(crate) owner_approves: Option<bool>,
@@ -339,6 +341,7 @@ impl ConfigBuilder {
                 frame_bytes_max: None,
                 accept_cut_tail: false,
                 found_at_once: false,
+                is_unreachable: false,
                 owner_approves: None,
                 owner_chooses_voters: false,
                 cluster_name: None,
@@ -510,6 +513,12 @@ impl ConfigBuilder {
     /// is not meant to outlive the process.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.config.found_at_once = at_once;
+        self
+    }
+
+    /// Sets whether the transport leads nowhere.
+    pub(crate) fn unreachable(mut self, is_unreachable: bool) -> Self {
+        self.config.is_unreachable = is_unreachable;
         self
     }
 

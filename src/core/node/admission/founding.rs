@@ -75,10 +75,11 @@ pub(crate) enum PresenceSource {
 impl Bootstrap {
     pub(super) fn new(config: &Config, identity: &StoreIdentity) -> Self {
         let founders = config.founders.iter().flatten().copied();
+        // The members of an existing cluster greet a missing member once per election timeout, so a
+        // shorter period could miss them.
+        let period = listening_period(founders.clone().count()).max(config.election_timeout());
         let options = CheckOptions {
-            // The members of an existing cluster greet a missing member once per election timeout,
-            // so a shorter period could miss them.
-            period: listening_period(founders.clone().count()).max(config.election_timeout()),
+            period: if config.is_unreachable { Duration::ZERO } else { period },
             found_at_once: config.found_at_once,
             is_restore: identity.is_of_backup(),
         };
