@@ -75,5 +75,5 @@ class ScrapedTest(ClusterTest):
         )
         metrics = free_address()
         arguments = ["serve", "--config", str(self.directory / "zoo.cfg"), "--http", metrics]
-        self.start([QUORATE, *arguments], "server")
+        self.start([QUORATE, *arguments, "--found-at-once", "yes"], "server")
         return metrics

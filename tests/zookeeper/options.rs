@@ -230,15 +230,15 @@ impl Server {
     /// Starts one of the founders in `peers`, with `peer` as its own member address.
     fn founder(id: usize, peer: &str, peers: &str, data: TempDir) -> Self {
         let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-        let (id, rest) =
-            (id.to_string(), ["--peer", peer, "--peers", peers, "--found-at-once", "yes"]);
+        let id = id.to_string();
+        let rest = ["--peer", peer, "--peers", peers];
         Self::start_with(&[&["--id", &id, "--super-digest", digest][..], &rest].concat(), data)
     }
 
     fn start_with(arguments: &[&str], data: TempDir) -> Self {
         let mut child = Command::new(example::command_line())
             .arg("serve")
-            .args(["--client", "127.0.0.1:0"])
+            .args(["--client", "127.0.0.1:0", "--found-at-once", "yes"])
             .args(arguments)
             .arg("--data")
             .arg(data.path())

@@ -76,4 +76,5 @@ const AFTER_HELP: &str = "\
 Flags override environment variables, which override zoo.cfg.
 
 Start with a zoo.cfg:      quorate serve --config /etc/zookeeper/conf/zoo.cfg
-Start a standalone server: quorate serve --id 1 --client 127.0.0.1:2181 --data DIR";
+Start a standalone server: quorate serve --id 1 --client 127.0.0.1:2181 --data DIR
+Then, on the first start:  quorate init --data DIR";

@@ -72,7 +72,7 @@ impl fmt::Display for ZooKeeperData {
             "{} holds data of ZooKeeper, so this server does not bootstrap an empty cluster: stop \
              the server with the most recent data, run `quorate import {}` there, and start it \
              again. To start with an empty tree, for example to import over the network, pass \
-             --bootstrap-empty to all servers",
+             --bootstrap-empty to all servers, and run `quorate init` on one",
             self.dir.display(),
             self.import_arguments
         )

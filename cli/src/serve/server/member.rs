@@ -188,13 +188,11 @@ fn configure(
     let has_state = store.restored.has_state();
     if role == Role::Founder && !has_state && options.peer.is_some() && options.peers.is_none() {
         console::log(
-            "warning: --peer is set without --peers, so this server starts a cluster of its own: \
-             list all voting servers in --peers, or pass --join to join a running cluster",
+            "warning: --peer is set without --peers, so `quorate init` starts a cluster of this \
+             server alone: list all voting servers in --peers, or pass --join to join a running \
+             cluster",
         );
     }
-    // A new server first listens for an existing cluster. One without a peer address cannot have
-    // had other members, so it skips that wait.
-    let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
     let config = quorate::internal::with_cluster_name(config, options.cluster_name());
     let config =
@@ -202,5 +200,6 @@ fn configure(
     // The options do not include the size of the watch history. `default_history` lets a new
     // cluster use its default size, although `limits` is called.
     let config = quorate::internal::with_default_history(config.limits(options.limits()));
-    Ok(config.found_at_once(at_once).build()?)
+    let config = quorate::internal::with_unreachable(config, options.peer.is_none());
+    Ok(config.found_at_once(options.found_at_once == Some(true)).build()?)
 }

@@ -93,10 +93,6 @@ impl Server<'_> {
         let listener_options = options.listener(logger)?;
         let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
         let client = member.driver.client().clone();
-        if !options.has_other_servers() {
-            // A single server starts by itself, as ZooKeeper's does.
-            let _ = member.driver.found().wait();
-        }
         let mut limits = LimitUpdater::new(client.clone(), options);
         // A raised limit on the size of znodes should already apply to the first clients.
         limits.wait_for_first_update();

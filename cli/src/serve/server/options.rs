@@ -30,7 +30,7 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_CLIENT", value_name = "HOST:PORT", value_parser = Named(address))]
     #[arg(help_heading = SERVER)]
     pub(crate) client: Option<ListenAddress>,
-    /// Start a new, empty cluster although the data directory holds ZooKeeper's data [default: no]
+    /// Allow a new, empty cluster although the data directory holds ZooKeeper's data [default: no]
     #[arg(long, env = "QUORATE_BOOTSTRAP_EMPTY", value_name = "yes|no", help_heading = SERVER)]
     #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
     pub(crate) bootstrap_empty: Option<bool>,

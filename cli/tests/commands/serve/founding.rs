@@ -41,11 +41,47 @@ fn empty_servers_start_an_ensemble_only_once_and_on_request() {
 }
 
 #[test]
-fn a_single_server_needs_no_request() {
+fn a_single_server_waits_for_a_request_whenever_its_storage_is_empty() {
     let mut servers = Servers::new();
-    servers.start(1, &servers.lines(&[1]), &["--found-at-once", "no"]);
+    let lines = servers.lines(&[1]);
+    let options = ["--found-at-once", "no"];
+    servers.start(1, &lines, &options);
+    servers.wait_for_log(1, "nobody has asked");
+    let health = servers.run(1, &["health", "--timeout", "2"]);
+    let troubles = String::from_utf8_lossy(&health.stdout);
+    assert!(!health.status.success() && troubles.contains("quorate init"), "{health:?}");
+    let init = quorate().arg("init").arg("--data").arg(servers.path("1/quorate")).output();
+    assert_exit(&init.unwrap(), 0, "the cluster starts");
     servers.wait_for(1, &["set", "/a", "kept"], "");
     servers.wait_for_log(1, "note: bootstrapping a new cluster");
+
+    servers.kill(1);
+    fs::rename(servers.path(1), servers.path("unmounted")).unwrap();
+    servers.start(1, &lines, &options);
+    servers.wait_for_log(1, "nobody has asked");
+    assert!(!exchange(servers.clients[1], "srvr").contains("Mode"));
+
+    servers.kill(1);
+    fs::remove_dir_all(servers.path(1)).unwrap();
+    fs::rename(servers.path("unmounted"), servers.path(1)).unwrap();
+    servers.start(1, &lines, &options);
+    servers.wait_for(1, &["get", "/a"], "kept");
+}
+
+#[test]
+fn a_server_without_a_member_port_waits_for_a_request_too() {
+    let mut servers = Servers::new();
+    let http = ports::port();
+    servers.start(1, "", &["--found-at-once", "no", "--http", &format!("127.0.0.1:{http}")]);
+    servers.wait_for_log(1, "nobody has asked");
+    assert!(exchange(servers.clients[1], "srvr").contains("quorate init"));
+    wait::until("the reason", || {
+        let response = exchange(http, "GET /ready HTTP/1.1\r\n\r\n");
+        response.starts_with("HTTP/1.1 503") && response.contains("quorate init")
+    });
+    fs::write(servers.path("1/initialize"), "").unwrap();
+    servers.wait_for_voters(&[1]);
+    assert!(!servers.log(1).contains("listening for an existing cluster"), "{}", servers.log(1));
 }
 
 #[test]

@@ -62,6 +62,8 @@ impl Server {
     /// Starts the server, and waits until it serves. It has no address for peers, so it must not
     /// spend time listening for an existing cluster first.
     fn start(data: &Path) -> Self {
+        std::fs::create_dir_all(data).expect("a directory");
+        std::fs::write(data.join("initialize"), "").expect("written");
         let child = crate::quorate()
             .arg("serve")
             .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
