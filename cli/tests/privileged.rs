@@ -167,7 +167,8 @@ fn the_wildcard_of_either_family_serves_both() {
     let http = ports::port();
     let config = data.path().join("zoo.cfg");
     let lines = format!("dataDir={}\nclientPort={client}\n", data.path().display());
-    fs::write(&config, lines + "clientPortAddress=0.0.0.0\n").unwrap();
+    fs::write(&config, lines + "clientPortAddress=0.0.0.0\nquorate.allowAnonymousClients=true\n")
+        .unwrap();
     let mut serve = quorate();
     serve.args(["serve", "--id=1", &format!("--http=[::]:{http}"), "--config"]).arg(config);
     let _server = Background::start(&mut serve, data.path().join("log"));

@@ -8,7 +8,10 @@ use std::{
 };
 
 #[cfg(feature = "tls-no-provider")]
-use crate::zookeeper::client_tls::{ClientTls, PacketCursor};
+use crate::zookeeper::{
+    SecurePort,
+    client_tls::{ClientTls, PacketCursor},
+};
 use crate::{
     sys::net::Stream,
     zookeeper::{connection::Connection, traffic::Traffic},
@@ -54,11 +57,17 @@ impl ClientSocket {
 
     /// Adds the subject of the client's certificate, if it has one, to the connection's identities.
     /// Call this when data has arrived, because the TLS handshake is complete by then.
+    ///
+    /// Fails if `port` requires a certificate and there is none, which a custom TLS configuration
+    /// may have let pass.
     #[cfg(feature = "tls-no-provider")]
-    pub(super) fn certify(&mut self) {
+    pub(super) fn certify(&mut self, port: &SecurePort) -> io::Result<()> {
         // The client does not use TLS, or its certificate has been examined already.
         if self.tls != ClientTls::Uncertified {
-            return;
+            return Ok(());
+        }
+        if self.stream.certificate().is_none() && !port.takes_anybody {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, NO_CERTIFICATE));
         }
         self.tls = ClientTls::Certified(PacketCursor::default());
         if let Some(subject) = self.stream.certificate().map(crate::transport::tls::subject) {
@@ -69,6 +78,7 @@ impl ClientSocket {
                 None => self.connection.abort(),
             }
         }
+        Ok(())
     }
 
     /// Writes pending output, and returns the number of bytes written.
@@ -118,6 +128,9 @@ impl ClientSocket {
     }
 }
 
+#[cfg(feature = "tls-no-provider")]
+const NO_CERTIFICATE: &str = "the client has presented no certificate: require one in the \
+    server's TLS configuration, or set `SecurePort::takes_anybody`";
 /// The time that a client has to close its side.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The number of reads per turn from a lingering socket, so that a client that keeps sending cannot

@@ -7,6 +7,7 @@
 
 mod accept;
 mod events;
+mod exposure;
 mod overflow;
 mod serve;
 mod sockets;
@@ -43,6 +44,7 @@ use crate::{
     zookeeper::{
         backlog::NotificationBacklog,
         client_socket::ClientSocket,
+        error::ListenerError,
         listings::Listings,
         monitor::{Monitor, Scrapes},
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
@@ -63,7 +65,7 @@ use crate::{
 /// over.
 ///
 /// ```no_run
-/// # fn example(node: quorate::driver::Driver) -> std::io::Result<()> {
+/// # fn example(node: quorate::driver::Driver) -> Result<(), quorate::zookeeper::ListenerError> {
 /// use quorate::zookeeper::{Listener, ListenerOptions};
 /// let address = "127.0.0.1:2181".parse().expect("valid address");
 /// let listener = Listener::spawn(node.client(), address, ListenerOptions::default())?;
@@ -74,8 +76,8 @@ use crate::{
 ///
 /// # Security
 ///
-/// - **Neither the members' secret nor their certificates protect a plaintext port for ZooKeeper
-///   clients.**
+/// - A port beyond loopback must require the certificates of clients, unless you set
+///   [`ListenerOptions::allows_anonymous_clients`].
 /// - **ZooKeeper clients inherit no ACLs.** A new znode does not get its parent's ACL, but the one
 ///   that the client sends, which is open to all unless you configure another in the client.
 /// - With TLS, ZooKeeper clients also verify the server's host name, so put that name in the
@@ -110,12 +112,13 @@ impl Listener {
     ///
     /// # Errors
     ///
-    /// Fails if the address cannot be bound or a thread cannot be spawned.
+    /// Fails if a port beyond loopback would admit anonymous clients that the options do not allow,
+    /// if the address cannot be bound, or if a thread cannot be spawned.
     pub fn spawn(
         client: &Client,
         address: SocketAddr,
         options: ListenerOptions,
-    ) -> io::Result<Self> {
+    ) -> Result<Self, ListenerError> {
         Self::spawn_on(client, &[address], options)
     }
 
@@ -126,13 +129,14 @@ impl Listener {
     ///
     /// # Errors
     ///
-    /// Fails with `AddrNotAvailable` if this machine has none of the addresses. Also fails if one
-    /// of them cannot be bound or a thread cannot be spawned.
+    /// Fails as [`spawn`](Self::spawn) does for any of the addresses, and if this machine has none
+    /// of them.
     pub fn spawn_on(
         client: &Client,
         addresses: &[SocketAddr],
         options: ListenerOptions,
-    ) -> io::Result<Self> {
+    ) -> Result<Self, ListenerError> {
+        exposure::check(addresses, &options)?;
         let port = |is_secure| move |socket| Port { socket, is_secure };
         let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]

@@ -76,6 +76,7 @@ mod client_socket;
 mod client_tls;
 pub(crate) mod code;
 mod connection;
+mod error;
 pub(crate) mod import;
 pub(crate) mod jute;
 mod listener;
@@ -127,6 +128,7 @@ pub(crate) use self::{
     watches::Watches,
 };
 pub use self::{
+    error::ListenerError,
     listener::Listener,
     options::{ConnectionOptions, ListenerOptions, ServerAddress},
     words::Word,

@@ -34,8 +34,8 @@ pub struct ConnectionOptions {
     /// Default: none.
     pub super_digest: Option<String>,
     /// Whether every ZooKeeper client may do what ACLs forbid, such as deleting another client's
-    /// lock, or a `reconfig` if the listener [allows](ListenerOptions::allows_reconfig) that.
-    /// Default: `false`.
+    /// lock. That includes a `reconfig` only if [`ListenerOptions::allows_reconfig`] is
+    /// `Some(true)`. Default: `false`.
     ///
     /// With this option, ACLs still apply to reads at and below `/quorate`, and only the superuser
     /// may write there, set a quota there, or write directly to `/zookeeper/config`. ACLs also stay
@@ -100,12 +100,20 @@ pub struct ListenerOptions {
     /// The TLS settings, for a separate port or for the plaintext ones. Default: none.
     #[cfg(feature = "tls-no-provider")]
     pub secure: Option<crate::zookeeper::SecurePort>,
+    /// Whether a port beyond loopback may admit clients without a certificate: a plaintext port, or
+    /// a TLS port on which certificates are optional. Default: `false`.
+    ///
+    /// Anyone who reaches such a port can do all that the ACLs leave open, which includes ending
+    /// locks and setting ACLs. The members' secret and certificates do not apply to it.
+    #[doc(alias = "ALLOW_ANONYMOUS_LOGIN")]
+    pub allows_anonymous_clients: bool,
     /// The member's data directory, as reported by the four-letter word `conf`. Default: none.
     pub data_dir: Option<PathBuf>,
     /// Whether clients with the permission may change the membership. Otherwise `reconfig` fails
-    /// with `ReconfigDisabled`. Default: `true`.
+    /// with `ReconfigDisabled`. Default: `None`, which allows it, except that under
+    /// [`skips_acls`](ConnectionOptions::skips_acls) it allows only the superuser.
     #[doc(alias = "reconfigEnabled")]
-    pub allows_reconfig: bool,
+    pub allows_reconfig: Option<bool>,
 }
 
 /// The addresses of a member, as published in `/zookeeper/config`.
@@ -146,8 +154,9 @@ impl Default for ListenerOptions {
             servers: BTreeMap::new(),
             #[cfg(feature = "tls-no-provider")]
             secure: None,
+            allows_anonymous_clients: false,
             data_dir: None,
-            allows_reconfig: true,
+            allows_reconfig: None,
         }
     }
 }

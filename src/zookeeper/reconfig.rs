@@ -57,6 +57,8 @@ pub(super) struct Reconfig {
     config_id: i64,
     /// The identities of the client, which must be allowed to write `/zookeeper/config`.
     who: Identities,
+    /// Whether `who` includes the superuser only because ACLs are skipped.
+    pub(super) skips_acls: bool,
     /// The deadline for the response.
     deadline: Duration,
 }
@@ -67,7 +69,8 @@ pub(super) struct Reconfigs {
     client: Client,
     /// Wakes the listener, which polls the requests.
     waker: Waker,
-    is_enabled: bool,
+    /// See [`allows_reconfig`](super::ListenerOptions::allows_reconfig).
+    is_enabled: Option<bool>,
     /// Whether one of the requests is changing the membership.
     busy: Arc<AtomicBool>,
     running: Vec<Running>,
@@ -97,6 +100,7 @@ impl Reconfig {
             members: request.members.to_owned(),
             config_id: request.config_id,
             who,
+            skips_acls: false,
             deadline,
         }
     }
@@ -120,7 +124,7 @@ impl Reconfig {
 }
 
 impl Reconfigs {
-    pub(super) fn new(client: &Client, waker: Waker, is_enabled: bool) -> Self {
+    pub(super) fn new(client: &Client, waker: Waker, is_enabled: Option<bool>) -> Self {
         let client = client.with_identities(Identities::superuser());
         Self { client, waker, is_enabled, busy: Arc::default(), running: Vec::new() }
     }
@@ -128,7 +132,9 @@ impl Reconfigs {
     pub(super) fn begin(&mut self, connection: u64, request: Reconfig) {
         let client = self.client.clone();
         let busy = Arc::clone(&self.busy);
-        let is_enabled = self.is_enabled;
+        // The ACL of `/zookeeper/config` is the only check of a `reconfig`, so skipping it must not
+        // open the membership to all clients by default.
+        let is_enabled = self.is_enabled.unwrap_or(!request.skips_acls);
         let change = Box::pin(async move {
             if !is_enabled {
                 return Reconfigured::Refused(ErrorCode::ReconfigDisabled);

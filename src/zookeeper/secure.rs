@@ -18,7 +18,9 @@ pub struct SecurePort {
     /// The server's certificate, and the CAs that sign client certificates.
     pub certificates: Certificates,
     /// Whether to also accept clients without a certificate, like ZooKeeper's
-    /// `ssl.clientAuth=want`. Default: `false`.
+    /// `ssl.clientAuth=want`. Beyond loopback, that needs
+    /// [`allows_anonymous_clients`](super::ListenerOptions::allows_anonymous_clients). Default:
+    /// `false`.
     pub takes_anybody: bool,
     /// Whether the plaintext ports accept TLS clients too, like ZooKeeper's
     /// `client.portUnification`. Default: `false`.

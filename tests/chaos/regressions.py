@@ -172,7 +172,7 @@ def slow_dns(world):
             world.program("quorate"), "serve",
             "--id", number, "--data", machine.data, "--peers", peers,
             "--peer", f"{machine.ip}:{MEMBER_PORT}", "--client", f"{machine.ip}:2181",
-            "--secret-file", world.environment["SECRET_FILE"])
+            "--secret-file", world.environment["SECRET_FILE"], "--allow-anonymous-clients")
 
     # Only the client port is polled: a connection to the member port would hide a lost wake-up.
     formed = until(45, lambda: all("Mode:" in srvr(it) for it in world.founders), interval=0.5)

@@ -66,7 +66,7 @@ class Serve(ZooKeeper):
     """`quorate serve`, with the same configuration file and client as ZooKeeper."""
 
     def command(self, world, config):
-        return [world.program("quorate"), "serve", "--config", config]
+        return [world.program("quorate"), "serve", "--allow-anonymous-clients", "--config", config]
 
 
 class Etcd:

@@ -6,7 +6,7 @@
 use crate::{Finding, source::Source};
 
 /// Enums whose variants users see: errors, and reasons for stopping or waiting.
-const DOCUMENTED_ENUMS: [&str; 19] = [
+const DOCUMENTED_ENUMS: [&str; 20] = [
     "MemberError",
     "RescueError",
     "Waiting",
@@ -19,6 +19,7 @@ const DOCUMENTED_ENUMS: [&str; 19] = [
     "Differs",
     "TcpError",
     "TcpRefusal",
+    "ListenerError",
     "SubmitError",
     "RequestError",
     "MembershipError",

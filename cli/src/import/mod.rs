@@ -19,7 +19,7 @@ use crate::{
     failure::Failure,
     platform, properties,
     serve::{
-        server::{self, Named, listen::look_up, trust::SECRET_STEPS},
+        server::{self, Named, exposure::ANONYMOUS_STEPS, listen::look_up, trust::SECRET_STEPS},
         zoo_cfg::ZooCfg,
     },
 };
@@ -51,6 +51,11 @@ pub(crate) struct Import {
     #[arg(long, env = "QUORATE_JUTE_MAXBUFFER", value_name = "BYTES")]
     #[arg(value_parser = Named(server::packet_bytes))]
     jute_maxbuffer: Option<usize>,
+    /// Whether `serve` will get this option, if it is not in zoo.cfg [default: no]
+    #[arg(long, env = "QUORATE_ALLOW_ANONYMOUS_CLIENTS", value_name = "yes|no")]
+    #[arg(value_parser = Named(server::values::yes), num_args = 0..=1)]
+    #[arg(default_missing_value = "yes")]
+    allow_anonymous_clients: Option<bool>,
 }
 
 impl Import {
@@ -69,6 +74,7 @@ impl Import {
         // way.
         let mut options =
             server::Options { id, data, cluster_name, jute_maxbuffer, ..Default::default() };
+        options.allow_anonymous_clients = self.allow_anonymous_clients;
         options.secret_file.clone_from(&cluster.secret_file);
         options.certificate.clone_from(&cluster.certificate);
         if let Some(file) = &cluster.config {
@@ -76,11 +82,9 @@ impl Import {
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
             // The operator must learn of this before stopping ZooKeeper, and not from `serve`.
-            options.check_member_port().map_err(Failure::failed)?;
-        } else if !options.has_member_credentials() {
-            console::log(format_args!(
-                "note: the servers of an ensemble need a secret or certificates. {SECRET_STEPS}"
-            ));
+            options.check_ports().map_err(Failure::failed)?;
+        } else {
+            note_requirements(&options);
         }
         let Some((id, data)) = options.id.zip(options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
@@ -114,6 +118,21 @@ impl Import {
             data.display()
         ));
         Ok(())
+    }
+}
+
+/// Names the settings that `serve` may demand, for an import that has no `zoo.cfg` to check.
+fn note_requirements(options: &server::Options) {
+    if !options.has_member_credentials() {
+        console::log(format_args!(
+            "note: the servers of an ensemble need a secret or certificates. {SECRET_STEPS}"
+        ));
+    }
+    if options.allow_anonymous_clients != Some(true) {
+        console::log(format_args!(
+            "note: by default, a client port beyond loopback must require the certificates of \
+             clients. {ANONYMOUS_STEPS}"
+        ));
     }
 }
 

@@ -82,7 +82,9 @@ impl Connection {
         // Pings are not answered meanwhile, and a client disconnects from a server that is silent
         // for two thirds of the session timeout. The request therefore gets only one third.
         let deadline = self.now.saturating_add(self.timeout() / 3);
-        self.reconfig = Some(Reconfig::new(request, self.session_identities(), deadline));
+        let mut reconfig = Reconfig::new(request, self.session_identities(), deadline);
+        reconfig.skips_acls = self.skips_acls();
+        self.reconfig = Some(reconfig);
     }
 
     /// Sends the result of a `reconfig` to the client.

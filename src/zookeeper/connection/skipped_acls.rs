@@ -47,7 +47,7 @@ impl Connection {
 
     /// Returns whether the option applies. It does not apply to a client that has authenticated as
     /// the superuser, which may also change quorate's own znodes.
-    fn skips_acls(&self) -> bool {
+    pub(super) fn skips_acls(&self) -> bool {
         self.options.skips_acls && !self.identities.is_super()
     }
 }

@@ -96,13 +96,17 @@ impl Server {
                 break;
             }
             reads_left -= 1;
-            match client_socket.stream.read(&mut self.buffer) {
+            let read = client_socket.stream.read(&mut self.buffer);
+            // The subject of a client's certificate becomes one of its identities.
+            #[cfg(feature = "tls-no-provider")]
+            let read = match (read, &self.options.secure) {
+                (Ok(count @ 1..), Some(secure)) => client_socket.certify(secure).map(|()| count),
+                (read, _) => read,
+            };
+            match read {
                 // The client has closed its side.
                 Ok(0) => client_socket.connection.hang_up(),
                 Ok(count) => {
-                    // The subject of a client's certificate becomes one of its identities.
-                    #[cfg(feature = "tls-no-provider")]
-                    client_socket.certify();
                     client_socket.connection.receive(&self.buffer[..count], &mut self.watches, now);
                     // A four-letter word may take the place of the handshake. Take it now: the
                     // client may close its side right after sending it.

@@ -44,6 +44,70 @@ fn options_with_other_certificates_are_not_equal() {
 }
 
 #[test]
+fn a_port_beyond_loopback_must_require_certificates_by_default() {
+    let driver = driver();
+    let certificates = Certificates::sample(&Authority::new(), &["localhost"], "server", 2040);
+    let open = [SocketAddr::from(([0, 0, 0, 0], 0))];
+    let is_refused = |plain: &[SocketAddr], secure, allows_anonymous_clients| {
+        let options = ListenerOptions {
+            secure: Some(secure),
+            allows_anonymous_clients,
+            ..Default::default()
+        };
+        match Listener::spawn_on(driver.client(), plain, options) {
+            Err(ListenerError::AnonymousClients { .. }) => true,
+            other => other.map(|_| false).expect("a free port"),
+        }
+    };
+    let required = SecurePort::new(open, certificates.clone());
+    let optional = SecurePort { takes_anybody: true, ..required.clone() };
+    let unified = SecurePort { shares_plain_ports: true, ..SecurePort::new([], certificates) };
+    assert!(!is_refused(&[], required.clone(), false));
+    for (plain, secure) in [(&open[..], required), (&[], optional), (&open, unified)] {
+        assert!(is_refused(plain, secure.clone(), false), "{secure:?}");
+        assert!(!is_refused(plain, secure, true));
+    }
+}
+
+#[test]
+#[allow(deprecated, reason = "only some releases of rustls deprecate this provider")]
+fn a_custom_configuration_cannot_waive_the_required_certificate() {
+    use rustls::{ClientConfig, RootCertStore, ServerConfig};
+    use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
+    let authority = Authority::new();
+    let [certificate, key, root] = authority.write(&["localhost"], "server", 2040);
+    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(key).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(root).unwrap()).unwrap();
+    let provider = || rustls::crypto::ring::default_provider().into();
+    let server = ServerConfig::builder_with_provider(provider());
+    let server = server.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let server = server.with_single_cert(chain, key).unwrap();
+    let client = ClientConfig::builder_with_provider(provider());
+    let client = client.with_safe_default_protocol_versions().unwrap();
+    let client = client.with_root_certificates(roots).with_no_client_auth();
+    let certificates = Certificates::from_configs(client.into(), server.into());
+
+    let driver = driver();
+    let log = LogCapture::default();
+    for (takes_anybody, expected) in [(true, "imok"), (false, "")] {
+        let mut options = options(certificates.clone());
+        let secure = options.secure.as_mut().unwrap();
+        secure.takes_anybody = takes_anybody;
+        secure.logger = log.logger();
+        let listener = listener(&driver, options);
+        let mut socket = dial_secure(listener.secure_addrs()[0], &certificates);
+        socket.write_all(b"ruok").unwrap();
+        let mut response = Vec::new();
+        let _ = socket.read_to_end(&mut response);
+        assert_eq!(response, expected.as_bytes());
+    }
+    testkit::wait::until("the warning", || log.text().contains("SecurePort::takes_anybody"));
+}
+
+#[test]
 fn a_clients_certificate_is_who_it_is() {
     let (authority, driver) = (Authority::new(), driver());
     let listener = listener(

@@ -44,6 +44,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     let driver = driver();
     let mut options = patient();
     options.connection.skips_acls = true;
+    options.allows_reconfig = Some(true);
     // The digest of `super:test`, with which `prove` authenticates.
     options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
     let listener = listener(&driver, options);
@@ -107,6 +108,26 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     connect(&mut superuser);
     prove(&mut superuser);
     assert_eq!(answer(&mut superuser, &set("/quorate/private")).map(drop), Ok(()));
+}
+
+#[test]
+fn skipped_acls_alone_let_only_the_superuser_change_the_membership() {
+    const RECONFIG_DISABLED: i32 = -123;
+    let driver = driver();
+    let mut options = patient();
+    options.connection.skips_acls = true;
+    options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
+    let listener = listener(&driver, options);
+    settle(&driver);
+    let mut socket = dial(listener.local_addr());
+    connect(&mut socket);
+    let joining = "server.2=b:1:2:observer;3";
+    let request = ReconfigRequest { joining, leaving: "", members: "", config_id: -1 };
+    let request = Request::Reconfig(request);
+    assert_eq!(answer(&mut socket, &request).map(drop), Err(RECONFIG_DISABLED));
+    assert_eq!(driver.client().status().wait().unwrap().members.len(), 1);
+    prove(&mut socket);
+    assert_eq!(answer(&mut socket, &request).map(drop), Ok(()));
 }
 
 #[test]

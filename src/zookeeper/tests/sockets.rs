@@ -29,10 +29,23 @@ fn the_ipv6_wildcard_replaces_only_addresses_with_its_own_port() {
     let driver = driver();
     let own_port = testkit::ports::socket_address();
     let addresses = [(Ipv6Addr::UNSPECIFIED, 0).into(), (Ipv4Addr::LOCALHOST, 0).into(), own_port];
-    let listener = Listener::spawn_on(driver.client(), &addresses, patient()).unwrap();
+    let options = ListenerOptions { allows_anonymous_clients: true, ..patient() };
+    let listener = Listener::spawn_on(driver.client(), &addresses, options).unwrap();
     let shared_port = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr().port()));
     for address in [shared_port, own_port] {
         assert_eq!(word(address, "ruok"), "imok");
+    }
+}
+
+#[test]
+fn a_plaintext_port_beyond_loopback_is_refused_by_default() {
+    let driver = driver();
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    for open in ["0.0.0.0:0", "[::]:0", "[::ffff:0.0.0.0]:0"] {
+        let open: SocketAddr = open.parse().unwrap();
+        let error = Listener::spawn_on(driver.client(), &[loopback, open], patient()).unwrap_err();
+        assert!(matches!(error, ListenerError::AnonymousClients { address } if address == open));
+        assert!(error.to_string().contains("allows_anonymous_clients"), "{error}");
     }
 }
 

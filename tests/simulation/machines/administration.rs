@@ -25,7 +25,7 @@ impl Administration {
     pub(crate) fn new(client: &Client, servers: &BTreeMap<NodeId, ServerAddress>) -> Self {
         // `tick` polls the requests, so nothing needs to be woken.
         let waker = Waker::noop().clone();
-        let allows_reconfig = true;
+        let allows_reconfig = Some(true);
         let reconfigs = Reconfigs::new(client, waker, allows_reconfig);
         Self { znodes: SystemZnodes::new(client, servers), reconfigs, result: None }
     }

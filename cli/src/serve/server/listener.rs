@@ -1,15 +1,16 @@
 //! The options of the port for ZooKeeper clients, and the addresses that it publishes.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use quorate::{
     status::Status,
-    zookeeper::{ListenerOptions, ServerAddress},
+    zookeeper::{ListenerError, ListenerOptions, ServerAddress},
 };
 use slog::Logger;
 
 use super::{
     Failure, Options, RecordedAddresses,
+    exposure::{ADMITS_ANYONE, ANONYMOUS_STEPS},
     limits::{TIMEOUT_MAX, TIMEOUT_MIN},
     numbered,
 };
@@ -36,8 +37,8 @@ impl Options {
             self.connections_of_address.unwrap_or(options.connections_of_address_max);
         // These are the enabled four-letter words, ZooKeeper's monitoring commands.
         options.words = self.words.clone().unwrap_or(options.words);
-        // Unlike in ZooKeeper, `reconfigEnabled` is `true` by default.
-        options.allows_reconfig = self.reconfig.unwrap_or(true);
+        options.allows_reconfig = self.reconfig;
+        options.allows_anonymous_clients = self.allow_anonymous_clients == Some(true);
         options.drain_max = DRAIN_MAX;
         options.data_dir = Some(std::path::absolute(self.data()?)?);
         #[cfg(feature = "tls")]
@@ -67,6 +68,17 @@ impl Options {
             (id, address)
         };
         servers.map(address).collect()
+    }
+}
+
+/// Converts the error of a listener, and names the command's options in place of the library's.
+pub(super) fn explain(error: ListenerError) -> io::Error {
+    match error {
+        // A name may resolve to other addresses than it did when the ports were checked.
+        ListenerError::AnonymousClients { address } => {
+            io::Error::other(format!("{address} {ADMITS_ANYONE}. {ANONYMOUS_STEPS}"))
+        }
+        other => other.into(),
     }
 }
 

@@ -66,7 +66,7 @@ impl Member {
         if options.peer.is_none() && !options.servers().is_empty() {
             return Err("--peer is missing: a server with peers must listen for them".into());
         }
-        options.check_member_port()?;
+        options.check_ports()?;
         let tcp_options =
             options.peer.as_ref().map(|_| options.tcp_options(logger, stop)).transpose()?;
         let (store, role, unimported) = open_store(options, supervisor)?;

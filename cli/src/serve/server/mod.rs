@@ -4,6 +4,7 @@
 //! carries it out (docs/design/identity.md, "Servers that lose their store").
 
 pub(crate) mod existing;
+pub(crate) mod exposure;
 mod founding;
 mod limits;
 pub(crate) mod listen;
@@ -98,7 +99,9 @@ impl Server<'_> {
         limits.wait_for_first_update();
         // `found` has the resolved addresses of the plaintext port. The listener binds those, and
         // the TLS port that its options name.
-        let spawn = |found: &[_]| Listener::spawn_on(&client, found, listener_options.clone());
+        let spawn = |found: &[_]| {
+            Listener::spawn_on(&client, found, listener_options.clone()).map_err(listener::explain)
+        };
         let listener = match (&options.client, &options.secure_client) {
             (Some(plain), Some(secure)) => {
                 // A failure to bind may concern either port, so the error names both.

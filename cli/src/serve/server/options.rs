@@ -68,7 +68,8 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_FOUND_AT_ONCE", value_name = "yes|no", help_heading = ENSEMBLE)]
     #[arg(value_parser = Named(values::yes))]
     pub(crate) found_at_once: Option<bool>,
-    /// Accept ZooKeeper's `reconfig` from clients that have the permission [default: yes]
+    /// Accept ZooKeeper's `reconfig` from clients that have the permission [default: yes, but with
+    /// skipACL only from the superuser]
     #[arg(long, env = "QUORATE_RECONFIG", value_name = "yes|no", help_heading = ENSEMBLE)]
     #[arg(value_parser = Named(values::yes))]
     pub(crate) reconfig: Option<bool>,
@@ -107,6 +108,12 @@ pub(crate) struct Options {
     #[arg(value_parser = Named(values::number::<usize>))]
     pub(crate) connections_of_address: Option<usize>,
 
+    /// Let a client port beyond loopback admit clients without a certificate. Anyone who reaches it
+    /// can then do all that ACLs leave open [default: no] [zoo.cfg: quorate.allowAnonymousClients]
+    #[arg(long, env = "QUORATE_ALLOW_ANONYMOUS_CLIENTS", value_name = "yes|no")]
+    #[arg(value_parser = Named(values::yes), num_args = 0..=1, default_missing_value = "yes")]
+    #[arg(help_heading = SECURITY)]
+    pub(crate) allow_anonymous_clients: Option<bool>,
     // Four-letter words are ZooKeeper's monitoring commands on the client port.
     /// Enabled four-letter words, such as srvr,mntr [default: all but dump, wchc and wchp]
     #[arg(long, env = "QUORATE_WORDS", value_name = "WORD,..", help_heading = SECURITY)]

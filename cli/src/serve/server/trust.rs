@@ -29,25 +29,6 @@ impl Options {
         self.secret_file.is_some() || has_certificates && self.member_tls != Some(false)
     }
 
-    /// Fails if the transport would refuse to listen without credentials. This comes before any
-    /// change to the data directory, and its error names the options of the command.
-    pub(crate) fn check_member_port(&self) -> Result<(), String> {
-        let Some(peer) = &self.peer else { return Ok(()) };
-        if self.has_member_credentials() {
-            return Ok(());
-        }
-        let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
-        if look_up(&peer.value).is_ok_and(|found| found.iter().all(is_loopback)) {
-            return Ok(());
-        }
-        Err(format!(
-            "the member port {} needs a secret or certificates, or anyone who reaches it could \
-             read, change and join the ensemble. {SECRET_STEPS}. If quorate already runs here \
-             without one, roll it out together with `--accept-unproven yes`, and then remove that",
-            peer.value
-        ))
-    }
-
     /// Returns the transport options that authenticate members and remote clients.
     pub(super) fn tcp_options(
         &self,
@@ -163,5 +144,6 @@ fn read_secrets(files: Option<&[PathBuf]>) -> Result<Vec<ClusterSecret>, TcpErro
 }
 
 /// The steps that give an ensemble a secret.
-pub(crate) const SECRET_STEPS: &str = "Run `openssl rand -hex 32 > secret` once, copy that file to \
-    all servers, and name it in --secret-file, or in the key quorate.secretFile of zoo.cfg";
+pub(crate) const SECRET_STEPS: &str = "Run `(umask 077; openssl rand -hex 32 > secret)` once, copy \
+    that file to all servers with its mode, and name it in --secret-file, or in the key \
+    quorate.secretFile of zoo.cfg";

@@ -73,6 +73,8 @@ impl ZooCfg {
         keys: &mut Keys,
         hosts: Vec<String>,
     ) -> Result<(), String> {
+        let anonymous = keys.boolean("quorate.allowAnonymousClients")?;
+        fill(&mut self.options.allow_anonymous_clients, anonymous);
         let digest =
             keys.parse("DigestAuthenticationProvider.superDigest", server::super_digest)?;
         fill(&mut self.options.super_digest, digest);
@@ -107,7 +109,12 @@ impl ZooCfg {
             None | Some("" | "no" | "false") => {}
             Some("yes") => {
                 self.options.zoo_cfg.skips_acls = true;
-                self.remarks.push(SKIPS_ACLS.to_owned());
+                let membership = if self.options.reconfig == Some(true) {
+                    "and reconfigEnabled lets it change the membership"
+                } else {
+                    "but not the membership unless reconfigEnabled is true"
+                };
+                self.remarks.push(format!("{SKIPS_ACLS}, {membership}"));
             }
             Some(other) => {
                 self.remarks.push(format!("skipACL: ignored; it must be `yes`, not `{other}`"));
@@ -281,7 +288,7 @@ pub(super) const HARMLESS_TLS_KEYS: [&str; 8] = [
 ];
 
 const SKIPS_ACLS: &str = "warning: skipACL lets every ZooKeeper client read and change all znodes \
-    outside /quorate, and change the membership unless reconfigEnabled is false";
+    outside /quorate";
 const NO_SASL: &str = "SASL is not supported; require client certificates with secureClientPort \
     and no clientPort instead";
 const NO_REQUIRED_AUTH: &str = "clients can open a session without authenticating; require client \

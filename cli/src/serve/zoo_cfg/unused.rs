@@ -128,6 +128,7 @@ pub(super) fn overridden_keys(flags: &Options) -> Vec<&'static str> {
         ("maxCnxns", flags.connections.is_some()),
         ("maxSessionTimeout", flags.session_max_ms.is_some()),
         ("minSessionTimeout", flags.session_min_ms.is_some()),
+        ("quorate.allowAnonymousClients", flags.allow_anonymous_clients.is_some()),
         ("quorate.clusterName", flags.cluster_name.is_some()),
         ("quorate.secretFile", flags.secret_file.is_some()),
         ("quorumListenOnAllIPs", flags.peer.is_some()),

@@ -138,7 +138,8 @@ fn files_in_the_wrong_directory_fail_the_import_only_if_they_have_more_transacti
     fs::create_dir_all(&logs).unwrap();
     let config = dir.join("zoo.cfg");
     let lines = format!("dataDir={0}\ndataLogDir={0}/logs\n", crate::property(dir));
-    fs::write(&config, format!("{lines}clientPort={}\n", testkit::ports::port())).unwrap();
+    let port = format!("clientPortAddress=127.0.0.1\nclientPort={}\n", testkit::ports::port());
+    fs::write(&config, lines + &port).unwrap();
     let import = || migration.import_from(&["--config", config.to_str().unwrap()], &[]);
     write_log(dir, 2, &[Txn::create("/a", "", OPEN, None)]);
     assert_contains(&import().unwrap_err(), "log.2 has transactions that are not read");

@@ -103,7 +103,7 @@ fn logs_without_a_snapshot_need_the_override_after_the_first_epoch() {
     write_log(migration.dir(), 0x3_0000_0001, &[Txn::create("/a", "one", OPEN, None)]);
     assert_contains(&migration.import(&[]).unwrap_err(), "--trust-empty-snapshot");
     let config = migration.dir().join("zoo.cfg");
-    fs::write(&config, "clientPort=2181\nsnapshot.trust.empty=true\n").unwrap();
+    fs::write(&config, "secureClientPort=2281\nsnapshot.trust.empty=true\n").unwrap();
     migration.import(&["--config", config.to_str().unwrap()]).unwrap();
     assert_eq!(migration.start().data("/a"), "one");
 
@@ -227,7 +227,7 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
     let candidates = [migration.dir(), Path::new("/"), Path::new("/proc")];
     let data_dir = candidates.into_iter().find(is_foreign).expect("a directory of another user");
     let config = migration.dir().join("zoo.cfg");
-    fs::write(&config, format!("clientPort=2181\ndataDir={}\n", data_dir.display())).unwrap();
+    fs::write(&config, format!("secureClientPort=2281\ndataDir={}\n", data_dir.display())).unwrap();
     let output = migration.import(&["--config", config.to_str().unwrap()]).unwrap();
     assert_contains(&output, "but the import runs as user");
     // The group may not write, and other users have no permission at all.
@@ -254,4 +254,29 @@ fn a_missing_secret_is_reported_while_zookeeper_still_runs() {
     fs::write(&file, lines + "quorate.secretFile=secret\n").unwrap();
     migration.import(&config).unwrap();
     assert_contains(&migration.import_from(&config, &[]).unwrap_err(), "stop the server first");
+}
+
+#[test]
+fn the_key_for_anonymous_clients_is_named_while_zookeeper_still_runs() {
+    const KEY: &str = "quorate.allowAnonymousClients=true";
+    let migration = Migration::of(&Snapshot::default());
+    assert_contains(&migration.import(&[]).unwrap(), KEY);
+
+    let running = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let file = migration.dir().join("zoo.cfg");
+    let port = running.local_addr().unwrap().port();
+    let lines = format!("dataDir={}\nclientPort={port}\n", crate::property(migration.dir()));
+    fs::write(&file, &lines).unwrap();
+    let config = ["--config", file.to_str().unwrap()];
+    assert_contains(&migration.import(&config).unwrap_err(), KEY);
+    assert_contains(&migration.import_from(&config, &[]).unwrap_err(), KEY);
+    migration
+        .import_from(
+            &config,
+            &["--allow-anonymous-clients", "--from-data", migration.dir().to_str().unwrap()],
+        )
+        .unwrap();
+
+    fs::write(&file, lines + KEY).unwrap();
+    assert!(!migration.import(&config).unwrap().contains(KEY));
 }

@@ -85,7 +85,8 @@ fn idle_connections_give_way_to_a_probe() {
 fn wildcards_serve_ipv4() {
     let mut servers = Servers::new();
     let port = ports::port();
-    servers.start(1, "clientPortAddress=0.0.0.0", &["--http", &format!("*:{port}")]);
+    let lines = "clientPortAddress=0.0.0.0\nquorate.allowAnonymousClients=true";
+    servers.start(1, lines, &["--http", &format!("*:{port}")]);
     servers.wait_for_voters(&[1]);
     wait::until("an answer", || is_alive(port));
 }

@@ -5,6 +5,7 @@
 
 mod data;
 mod ensemble;
+mod exposure;
 mod flags;
 mod founding;
 mod growth;

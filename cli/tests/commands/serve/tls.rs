@@ -137,3 +137,20 @@ fn a_unified_port_warns_and_never_serves_tls_without_a_restriction() {
         assert_eq!(response.first() == Some(&0x15), takes_tls, "{keys}");
     }
 }
+
+#[test]
+fn a_tls_port_beyond_loopback_needs_the_key_unless_it_requires_certificates() {
+    let mut servers = Servers::new();
+    let authority = Authority::new();
+    let ports = format!("clientPort=0\nsecureClientPort={}\n", ports::port());
+    let lines = ports + &stores(&authority, "localhost", "ssl.");
+    for mode in ["want", "none"] {
+        let log = servers.refused(1, &format!("{lines}ssl.clientAuth={mode}"));
+        assert!(log.contains("secureClientPort *:"), "{log}");
+        assert!(log.contains("quorate.allowAnonymousClients"), "{log}");
+    }
+    for rest in ["", "ssl.clientAuth=want\nquorate.allowAnonymousClients=true"] {
+        servers.start(1, &format!("{lines}{rest}"), &[]);
+        servers.wait_for_log(1, "serving TLS on");
+    }
+}
