@@ -24,7 +24,7 @@ pub(crate) struct Serve {
     http: Option<ListenAddress>,
     /// Keys of zoo.cfg to ignore, such as a restriction that this server cannot enforce
     #[arg(long, env = "QUORATE_IGNORE_SETTING", value_name = "KEY,..", value_delimiter = ',')]
-    #[arg(help_heading = "Security")]
+    #[arg(help_heading = "Security", allow_hyphen_values = true)]
     ignore_setting: Vec<String>,
 }
 

@@ -9,6 +9,7 @@ mod keys;
 mod remarks;
 mod security;
 mod server_line;
+mod spelling;
 #[cfg(test)]
 mod tests;
 mod unused;
@@ -107,7 +108,7 @@ impl ZooCfg {
         cfg.read_limits(keys)?;
         cfg.read_words(keys);
         cfg.read_metrics(keys)?;
-        cfg.read_security(keys, hosts)?;
+        cfg.read_security(keys, &values, hosts)?;
         for key in &keys.repeated {
             cfg.remarks.push(format!("warning: {key} has several values; only the last counts"));
         }
@@ -128,6 +129,8 @@ impl ZooCfg {
         let data_log_dir = keys.path("dataLogDir");
         check_drive("dataDir", data_dir.as_deref())?;
         check_drive("dataLogDir", data_log_dir.as_deref())?;
+        check_literal("dataDir", data_dir.as_deref())?;
+        check_literal("dataLogDir", data_log_dir.as_deref())?;
         let creates = keys.boolean("datadir.autocreate")?.unwrap_or(true);
         if let Some(dir) = data_dir.as_ref().filter(|dir| !creates && !dir.is_dir()) {
             return Err(format!("datadir.autocreate is false, but {} is missing", dir.display()));
@@ -224,6 +227,22 @@ fn check_drive(key: &str, path: Option<&Path>) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Refuses a path with what looks like a comment or a quote, which the syntax makes a part of the
+/// name. The server would miss the data in the directory that was meant. A directory that exists
+/// under that name is accepted, because it may hold data.
+fn check_literal(key: &str, path: Option<&Path>) -> Result<(), String> {
+    let Some(path) = path.filter(|path| !path.is_dir()) else { return Ok(()) };
+    let text = path.to_string_lossy();
+    let has_comment = text.split_whitespace().skip(1).any(|word| word.starts_with(['#', '!']));
+    if has_comment || text.starts_with(['\'', '"']) {
+        return Err(format!(
+            "{key} is `{text}`, because the value extends to the end of the line: move any comment \
+             to a line of its own, and remove any quotes. If the directory has that name, create it"
+        ));
+    }
+    Ok(())
 }
 
 /// Sets an option that no flag has set.

@@ -3,14 +3,16 @@
 //! *Port unification* lets one port accept both plaintext and TLS: `client.portUnification` for
 //! clients, `portUnification` for servers.
 
-use super::{Keys, ZooCfg, fill};
+use std::collections::BTreeMap;
+
+use super::{Keys, ZooCfg, fill, spelling};
 use crate::serve::server::{self, TlsSettings};
 
 /// A setting that the server cannot enforce.
 #[derive(Debug)]
 pub(super) struct Restriction {
     pub(super) key: String,
-    why: &'static str,
+    why: String,
     scope: Scope,
 }
 
@@ -67,10 +69,12 @@ impl ZooCfg {
         self.restrictions.iter().map(warning)
     }
 
-    /// Reads all keys that concern access. `hosts` are those of the `server.N` lines.
+    /// Reads all keys that concern access, after all others. `values` has the whole file, and
+    /// `hosts` are those of the `server.N` lines.
     pub(super) fn read_security(
         &mut self,
         keys: &mut Keys,
+        values: &BTreeMap<String, String>,
         hosts: Vec<String>,
     ) -> Result<(), String> {
         let anonymous = keys.boolean("quorate.allowAnonymousClients")?;
@@ -99,8 +103,31 @@ impl ZooCfg {
         // comes first.
         self.read_quorum_tls(keys, hosts)?;
         self.read_client_tls(keys)?;
+        self.read_misspelled(keys, values);
         self.read_port_unification(keys);
         Ok(())
+    }
+
+    /// Reads the remaining lines that name a key which restricts access in another spelling.
+    /// ZooKeeper ignores them too, but the operator expects the restriction.
+    fn read_misspelled(&mut self, keys: &mut Keys, values: &BTreeMap<String, String>) {
+        let switches = SWITCHES.iter().map(|(key, .., scope)| (*key, *scope));
+        let choices = CHOICES.iter().map(|(key, .., scope)| (*key, *scope));
+        let known: Vec<_> = switches.chain(choices).chain(OTHER_RESTRICTIONS).collect();
+        for (key, value) in keys.unread().clone() {
+            let meant = |name| known.iter().find(|(known, _)| spelling::matches(name, known));
+            let Some(&(proper, scope)) = spelling::names(&key, &value).find_map(meant) else {
+                continue;
+            };
+            // The line only repeats one that is spelled correctly.
+            if values.get(proper) == Some(&value) {
+                continue;
+            }
+            keys.text(&key);
+            let rest = if proper.ends_with('.') { "NAME" } else { "" };
+            let why = format!("it is read only as a line `{proper}{rest}=VALUE`");
+            self.restrict(&key, &why, scope);
+        }
     }
 
     fn read_skip_acl(&mut self, keys: &mut Keys) {
@@ -233,8 +260,8 @@ impl ZooCfg {
         Ok(settings)
     }
 
-    fn restrict(&mut self, key: &str, why: &'static str, scope: Scope) {
-        self.restrictions.push(Restriction { key: key.to_owned(), why, scope });
+    fn restrict(&mut self, key: &str, why: &str, scope: Scope) {
+        self.restrictions.push(Restriction { key: key.to_owned(), why: why.to_owned(), scope });
     }
 }
 
@@ -272,6 +299,23 @@ const CHOICES: [(&str, &[&str], &str, Scope); 4] = [
     ),
     ("ssl.authProvider", &["x509"], NO_CLASSES, Scope::ClientTls),
     ("authProvider.x509", &[X509_PROVIDER], NO_CLASSES, Scope::ClientTls),
+];
+
+/// The other keys that can restrict access, with their scope. One that ends in a dot is a prefix,
+/// and the first match counts.
+const OTHER_RESTRICTIONS: [(&str, Scope); 12] = [
+    ("4lw.commands.whitelist", Scope::Always),
+    ("clientPortAddress", Scope::Always),
+    ("metricsProvider.httpHost", Scope::Http),
+    ("metricsProvider.ssl.", Scope::Http),
+    ("quorate.clusterName", Scope::Always),
+    ("quorate.secretFile", Scope::Always),
+    ("reconfigEnabled", Scope::Always),
+    ("secureClientPort", Scope::Always),
+    ("secureClientPortAddress", Scope::ClientTls),
+    ("ssl.quorum.", Scope::QuorumTls),
+    ("ssl.", Scope::ClientTls),
+    ("sslQuorum", Scope::Always),
 ];
 
 /// TLS keys without their prefix that restrict nothing. The type of a store is not needed, because

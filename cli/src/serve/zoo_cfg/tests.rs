@@ -327,3 +327,47 @@ fn only_a_value_that_is_used_must_be_utf_8() {
         assert!(error.contains(&format!("{key} is not ASCII")), "{error}");
     }
 }
+
+#[test]
+fn a_restriction_in_another_spelling_stops_the_start_unless_it_is_waived() {
+    let base = "clientPort=2181\nsecureClientPort=2281\n";
+    for (line, proper) in [
+        ("-Dzookeeper.sessionRequireClientSASLAuth=true", "sessionRequireClientSASLAuth="),
+        ("zookeeper.enforce.auth.enabled=true", "enforce.auth.enabled="),
+        ("clientportaddress=127.0.0.1", "clientPortAddress="),
+        ("client_port_address=127.0.0.1", "clientPortAddress="),
+        ("SSLQuorum=true", "sslQuorum="),
+        ("quorate.secret-file=secret", "quorate.secretFile="),
+        ("-Dzookeeper.ssl.crl=true", "ssl.NAME="),
+        ("JVMFLAGS=-Xmx1g -Dzookeeper.requireClientAuthScheme=sasl", "requireClientAuthScheme="),
+    ] {
+        let text = format!("{base}{line}");
+        let (key, _) = line.split_once('=').unwrap();
+        let error = parse(&text).unwrap_err();
+        assert!(error.contains(&format!("`{proper}")), "{error}");
+        assert!(error.ends_with(&format!("--ignore-setting {key}")), "{error}");
+        parse_with(&text, "1", &[key], Options::default()).unwrap();
+    }
+    // These lines restrict nothing, or repeat a line that is applied.
+    for lines in
+        ["ticktime=1", "zookeeper.skipACL=yes", "reconfigEnabled=false\nreconfigenabled=false"]
+    {
+        parse(&format!("{base}{lines}")).unwrap();
+    }
+}
+
+#[test]
+fn a_comment_or_a_quote_does_not_become_part_of_a_new_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().display().to_string().replace('\\', "/");
+    for key in ["dataDir", "dataLogDir"] {
+        for value in [format!("{data} # data"), format!("{data}\t#data"), format!("'{data}'")] {
+            let error = parse(&format!("clientPort=1\n{key}={value}")).unwrap_err();
+            assert!(error.starts_with(&format!("{key} is `{value}`")), "{error}");
+        }
+    }
+    std::fs::create_dir(dir.path().join("disk #2")).unwrap();
+    for name in ["disk #2", "disk#3", "my disk"] {
+        parse(&format!("clientPort=1\ndataDir={data}/{name}")).unwrap();
+    }
+}
