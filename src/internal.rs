@@ -37,10 +37,27 @@ pub mod zookeeper {
         request::Request,
         response::{PartResponse, Response},
     };
+    use crate::{
+        base::{
+            config::ConfigBuilder,
+            id::{Lineage, Zxid},
+        },
+        core::node::Status,
+    };
 
     /// Returns a handle for the probes and metrics of a listener.
     pub fn monitor(listener: &crate::zookeeper::Listener) -> Monitor {
         listener.monitor()
+    }
+
+    /// Keeps a member from joining an import that lacks ZooKeeper's transaction `zxid`.
+    pub fn with_zookeeper_zxid(config: ConfigBuilder, zxid: Zxid) -> ConfigBuilder {
+        config.zookeeper_zxid(zxid)
+    }
+
+    /// Returns ZooKeeper's last transaction, if the member's cluster records an import.
+    pub fn imported_zxid(status: &Status) -> Option<Zxid> {
+        Lineage::imported_zxid(&status.predecessors)
     }
 }
 

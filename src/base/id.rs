@@ -342,6 +342,9 @@ impl Lineage {
     /// cluster that this one has replaced, as in a restore.
     pub(crate) const PREDECESSORS_MAX: usize = 64;
 
+    /// The first half of a lineage that records an import.
+    const IMPORT_PREFIX: &[u8; 8] = b"ZKimport";
+
     /// Creates a lineage from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
@@ -367,6 +370,22 @@ impl Lineage {
     /// random, so it can identify the cluster's history.
     pub(crate) const fn of(first: StoreId) -> Self {
         Self(first.0)
+    }
+
+    /// Returns the predecessor of a cluster that was imported from ZooKeeper, whose last
+    /// transaction was `zxid` (docs/design/zookeeper.md, "Importing from a server that lags").
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn of_import(zxid: Zxid) -> Self {
+        let mut bytes = [0; 16];
+        bytes[..8].copy_from_slice(Self::IMPORT_PREFIX);
+        bytes[8..].copy_from_slice(&zxid.as_u64().to_be_bytes());
+        Self(bytes)
+    }
+
+    /// Returns ZooKeeper's last transaction, if the oldest of `predecessors` records an import.
+    pub(crate) fn imported_zxid(predecessors: &[Self]) -> Option<Zxid> {
+        let rest = predecessors.last()?.0.strip_prefix(Self::IMPORT_PREFIX)?;
+        Some(Zxid::new(u64::from_be_bytes(rest.try_into().ok()?)))
     }
 
     /// Encodes a list of predecessors.

@@ -224,7 +224,8 @@ impl StoreBuilder {
         self.add_system_znodes();
         let last_zxid = zxid_of(last_zxid).map_err(io::Error::other)?;
         let Self { assembler, config, .. } = self;
-        let backup = assembler.empty_backup(&config, Lineage::from_bytes(LINEAGE), last_zxid);
+        // This lineage becomes the cluster's predecessor, so the cluster counts as restored.
+        let backup = assembler.empty_backup(&config, Lineage::of_import(last_zxid), last_zxid);
         let image = restore(&config, backup, dir).map_err(io::Error::other)?;
         // The member's image supplies all of the state other than the tree, such as the membership.
         let snapshot = assembler.finish(config.cluster(), image.chunks());
@@ -405,9 +406,6 @@ fn unsupported(entry: &AclEntry<'_>) -> ImportError {
 const STEP_BYTES: usize = 1 << 20;
 /// The path `/zookeeper`.
 const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
-/// The lineage of the empty backup, whose bytes are arbitrary. It becomes the predecessor of every
-/// imported cluster, which therefore counts as restored.
-const LINEAGE: [u8; 16] = *b"ZooKeeper import";
 /// The highest zxid that can be imported, which leaves room for the later ones. ZooKeeper counts
 /// its elections in the upper 32 bits, so it gets there after 2^29 of them.
 const ZXID_MAX: i64 = 1 << 61;

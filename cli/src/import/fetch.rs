@@ -81,7 +81,10 @@ fn read(
     // This visits the subtree concurrently, parents first. `"read"` begins its progress reports.
     walk("read", options.scope(), visit, give_up);
     let znodes = std::mem::take(&mut lock().0);
-    Ok(Tree::from_znodes(znodes)?)
+    let mut tree = Tree::from_znodes(znodes)?;
+    // The servers compare this zxid with their own files before they join the import.
+    tree.zxid = tree.latest_change();
+    Ok(tree)
 }
 
 /// Returns the path of each persistent znode, with the zxid of its last write and its ACL's

@@ -23,8 +23,8 @@ use crate::{
         zoo_cfg::ZooCfg,
     },
 };
-pub(crate) use importer::policy::is_digest_id;
 use importer::{ends::Source, files};
+pub(crate) use importer::{files::last_change, policy::is_digest_id};
 
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]

@@ -24,7 +24,7 @@ use thiserror::Error;
 
 use crate::base::{
     collections::CollectOrdered,
-    id::{ClusterId, NodeId},
+    id::{ClusterId, NodeId, Zxid},
     path::Path,
     release::Release,
     time::as_micros,
@@ -103,6 +103,9 @@ pub struct Config {
     /// demotions that others request, because the owner would undo them.
     pub(crate) owner_chooses_voters: bool,
     pub(crate) cluster_name: Option<Arc<str>>,
+    /// The last change in the files of the ZooKeeper server that this member replaces. The member
+    /// does not join an import that lacks it.
+    pub(crate) zookeeper_zxid: Zxid,
     /// The only subtrees in which the application may store data, or `None` for no such limit.
     pub(crate) rebuildable: Option<Arc<[Path]>>,
     /// Whether this is a self-healing server: one with a fixed number, whose supervisor changes the
@@ -345,6 +348,7 @@ impl ConfigBuilder {
                 owner_approves: None,
                 owner_chooses_voters: false,
                 cluster_name: None,
+                zookeeper_zxid: Zxid::ZERO,
                 rebuildable: None,
                 heals: false,
                 addresses_by_number: false,
@@ -502,6 +506,13 @@ impl ConfigBuilder {
     /// Sets the name from which the cluster's id was derived, for the labels of backups.
     pub(crate) fn cluster_name(mut self, name: &str) -> Self {
         self.config.cluster_name = Some(name.into());
+        self
+    }
+
+    /// Sets the last change in the files of the ZooKeeper server that this member replaces.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn zookeeper_zxid(mut self, zxid: Zxid) -> Self {
+        self.config.zookeeper_zxid = zxid;
         self
     }
 

@@ -247,7 +247,7 @@ impl Tree {
     }
 
     /// Returns the zxid of the latest change to any znode.
-    pub(super) fn latest_change(&self) -> i64 {
+    pub(crate) fn latest_change(&self) -> i64 {
         let zxids = self.znodes.values().map(|znode| znode.stat.mzxid.max(znode.stat.pzxid));
         zxids.max().unwrap_or(0)
     }

@@ -1,30 +1,54 @@
-//! Detection of data that a new, empty cluster would hide.
+//! Detection of data that a new cluster would hide.
 //!
 //! A server that finds no store may bootstrap a cluster. If it replaces a ZooKeeper whose data was
 //! not imported, or if its store is merely in another directory, clients would see an empty tree.
+//! An import of older files would likewise hide the last changes in this server's.
 
 use std::{
+    collections::BTreeSet,
     fmt, fs, io,
     path::{Path, PathBuf},
     time::SystemTime,
 };
 
+use quorate::Zxid;
+
 use super::{Options, store};
+use crate::import;
 
 /// The subdirectory of `dataDir` that holds the store.
 pub(crate) const STORE_DIR: &str = "quorate";
 
 /// Snapshots or transaction logs of Apache ZooKeeper.
+#[derive(Clone)]
 pub(crate) struct ZooKeeperData {
+    /// The directory that was written last.
     dir: PathBuf,
+    /// All directories with such files, including `dir`.
+    dirs: BTreeSet<PathBuf>,
     modified: SystemTime,
     /// The arguments with which `quorate import` finds the data and the store.
     import_arguments: String,
 }
 
 impl ZooKeeperData {
-    /// Looks in and around the data directory, and returns the most recently written data.
-    pub(crate) fn find(options: &Options) -> Result<Option<Self>, String> {
+    /// Returns the data that the server must not hide, unless `--bootstrap-empty` gives it up. Call
+    /// it before opening the store, which would make the store look recent.
+    pub(super) fn to_preserve(options: &Options) -> Result<Option<Self>, String> {
+        let is_given_up = options.bootstrap_empty == Some(true);
+        let found = match Self::find(options) {
+            // The option also lets a server start that may not read ZooKeeper's files.
+            Err(_) if is_given_up => None,
+            found => found?,
+        };
+        if let Some(existing) = &found {
+            existing.check_older_than(options.data()?)?;
+        }
+        Ok(if is_given_up { None } else { found })
+    }
+
+    /// Looks in and around the data directory.
+    pub(super) fn find(options: &Options) -> Result<Option<Self>, String> {
         let data = options.data()?;
         let id = options.id()?;
         let settings = &options.zoo_cfg;
@@ -42,13 +66,44 @@ impl ZooKeeperData {
                     format!("--from-data {} --data {} --id {id}", dir.display(), data.display())
                 }
             };
-            found.extend(newest.map(|modified| Self { dir: files, modified, import_arguments }));
+            found.extend(newest.map(|modified| (modified, files, import_arguments)));
         }
-        Ok(found.into_iter().max_by_key(|existing| existing.modified))
+        let dirs = found.iter().map(|(_, dir, _)| dir.clone()).collect();
+        let latest = found.into_iter().max_by_key(|(modified, ..)| *modified);
+        Ok(latest.map(|(modified, dir, import_arguments)| Self {
+            dir,
+            dirs,
+            modified,
+            import_arguments,
+        }))
+    }
+
+    /// Reads the zxid of the last change in the files.
+    pub(super) fn last_change(&self) -> Result<Zxid, String> {
+        import::last_change(&self.dirs).map(Zxid::new).map_err(|error| {
+            format!(
+                "cannot compare ZooKeeper's files with an import: {error}. Let this user read \
+                 them, or move them away to give them up"
+            )
+        })
+    }
+
+    /// Returns the remedies for an import that lacks the last changes in these files. `data` is the
+    /// directory of the store.
+    pub(super) fn steps_after_stale_import(&self, data: &Path) -> String {
+        let dirs: Vec<_> = self.dirs.iter().map(|dir| dir.display().to_string()).collect();
+        format!(
+            "To serve the later changes, stop all servers, move {} away on each, which gives up \
+             any writes since the import, and run `quorate import {}` on this one. To give up \
+             ZooKeeper's later changes instead, move {} away",
+            data.display(),
+            self.import_arguments,
+            dirs.join(" and ")
+        )
     }
 
     /// Fails if ZooKeeper has run since the store in `data` was last written.
-    pub(crate) fn check_older_than(&self, data: &Path) -> Result<(), String> {
+    fn check_older_than(&self, data: &Path) -> Result<(), String> {
         let written = newest(data, quorate::internal::is_store_file).ok().flatten();
         if written.is_none_or(|written| written >= self.modified) {
             return Ok(());

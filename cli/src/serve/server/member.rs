@@ -8,9 +8,12 @@ use std::{
 };
 
 use quorate::{
-    Config,
+    Config, Zxid,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    tcp::{TcpError, TcpHandle, TcpTransport},
+    internal::zookeeper::{imported_zxid, with_zookeeper_zxid},
+    options::ConfigBuilder,
+    status::Ended,
+    tcp::{TcpError, TcpHandle, TcpOptions, TcpTransport},
 };
 use slog::Logger;
 
@@ -18,7 +21,7 @@ use super::{
     Failure, Options,
     existing::{self, ZooKeeperData},
     listen::{listen, look_up},
-    numbered::{self, Ensemble, OpenStore, Role, StoreAction, StoreFacts, Supervisor},
+    numbered::{self, Ensemble, OpenStore, Role, Stop, StoreAction, StoreFacts, Supervisor},
     store, transport, waits,
 };
 use crate::console;
@@ -69,48 +72,91 @@ impl Member {
         options.check_ports()?;
         let tcp_options =
             options.peer.as_ref().map(|_| options.tcp_options(logger, stop)).transpose()?;
-        let (store, role, unimported) = open_store(options, supervisor)?;
-        let config = configure(options, supervisor.ensemble(), &store, role, logger)?;
-        let OpenStore { id, log, restored } = store;
-        let inbox = Inbox::new();
-        let Some((address, tcp_options)) = options.peer.as_ref().zip(tcp_options) else {
-            // A server without a peer address has no peers, so its transport leads nowhere.
-            let transport = MemoryNetwork::new().connect(id, inbox.clone());
-            let driver = Driver::spawn(
-                Host::builder(config).transport(transport, inbox).open(log.with(restored))?,
-            )?;
-            return Ok(Self { driver, transport: None, unimported });
+        let zookeeper = ZooKeeperData::to_preserve(options)?;
+        let (store, role, unimported) = open_store(options, supervisor, zookeeper.as_ref())?;
+        let has_state = store.restored.has_state();
+        // A member with data has passed this comparison when it joined.
+        let zookeeper_zxid = match &zookeeper {
+            Some(existing) if !has_state => existing.last_change()?,
+            _ => Zxid::ZERO,
         };
-        let bind = |found: &[_]| {
-            let cluster = config.cluster();
-            let inbox = inbox.clone();
-            let tcp_options = tcp_options.clone();
-            // `listen` needs the system's own error, to retry if the address is not local yet. It
-            // retries until `stop` is set.
-            TcpTransport::bind_with(id, cluster, found, inbox, tcp_options).map_err(|error| {
-                match error {
-                    TcpError::Listen { source } => source,
-                    other => io::Error::other(other),
-                }
-            })
-        };
-        let tcp = listen(address.parts(), stop, look_up, bind)?;
-        let handle = tcp.handle();
-        // Peers are told this server's entry in `--peers`, unless that is a wildcard, at which no
-        // other machine finds it.
-        let own =
-            options.peers.iter().flatten().find(|(other, _)| numbered::is_same_server(**other, id));
-        if let Some((_, own)) = own.filter(|(_, own)| !numbered::is_wildcard(own)) {
-            quorate::internal::set_own_address(&handle, own.clone());
+        let config = configure(options, supervisor.ensemble(), &store, role, logger);
+        let config = with_zookeeper_zxid(config, zookeeper_zxid).build()?;
+        let (driver, transport) = spawn(options, supervisor, config, store, tcp_options, stop)?;
+        // The importing server joins nothing, but may have imported other files than its own. No
+        // server is added and no client port is opened until this returns.
+        if role == Role::Founder && has_state {
+            if let Some(existing) = &zookeeper {
+                check_own_import(options, &driver, existing)?;
+            }
         }
-        // These actions dial the member's first peers.
-        for action in supervisor.member_started(id) {
-            transport::carry_out(&handle, &action);
-        }
-        let driver =
-            Driver::spawn(Host::builder(config).transport(tcp, inbox).open(log.with(restored))?)?;
-        Ok(Self { driver, transport: Some(handle), unimported })
+        Ok(Self { driver, transport, unimported })
     }
+}
+
+/// Runs a member on `store`, with a TCP transport if the server has a peer address.
+fn spawn(
+    options: &Options,
+    supervisor: &mut Supervisor,
+    config: Config,
+    store: OpenStore,
+    tcp_options: Option<TcpOptions>,
+    stop: &AtomicBool,
+) -> Result<(Driver, Option<TcpHandle>), Failure> {
+    let OpenStore { id, log, restored } = store;
+    let inbox = Inbox::new();
+    let Some((address, tcp_options)) = options.peer.as_ref().zip(tcp_options) else {
+        // A server without a peer address has no peers, so its transport leads nowhere.
+        let transport = MemoryNetwork::new().connect(id, inbox.clone());
+        let driver = Driver::spawn(
+            Host::builder(config).transport(transport, inbox).open(log.with(restored))?,
+        )?;
+        return Ok((driver, None));
+    };
+    let bind = |found: &[_]| {
+        let cluster = config.cluster();
+        let inbox = inbox.clone();
+        let tcp_options = tcp_options.clone();
+        // `listen` needs the system's own error, to retry if the address is not local yet. It
+        // retries until `stop` is set.
+        TcpTransport::bind_with(id, cluster, found, inbox, tcp_options).map_err(|error| match error
+        {
+            TcpError::Listen { source } => source,
+            other => io::Error::other(other),
+        })
+    };
+    let tcp = listen(address.parts(), stop, look_up, bind)?;
+    let handle = tcp.handle();
+    // Peers are told this server's entry in `--peers`, unless that is a wildcard, at which no
+    // other machine finds it.
+    let own =
+        options.peers.iter().flatten().find(|(other, _)| numbered::is_same_server(**other, id));
+    if let Some((_, own)) = own.filter(|(_, own)| !numbered::is_wildcard(own)) {
+        quorate::internal::set_own_address(&handle, own.clone());
+    }
+    // These actions dial the member's first peers.
+    for action in supervisor.member_started(id) {
+        transport::carry_out(&handle, &action);
+    }
+    let driver =
+        Driver::spawn(Host::builder(config).transport(tcp, inbox).open(log.with(restored))?)?;
+    Ok((driver, Some(handle)))
+}
+
+/// Fails if the member's cluster was imported without the last changes in `zookeeper`.
+fn check_own_import(
+    options: &Options,
+    driver: &Driver,
+    zookeeper: &ZooKeeperData,
+) -> Result<(), Failure> {
+    // A member that has ended has no status. The main loop reports its reason.
+    let Ok(status) = driver.client().status().wait() else { return Ok(()) };
+    let Some(imported) = imported_zxid(&status) else { return Ok(()) };
+    let own = zookeeper.last_change()?;
+    if own <= imported {
+        return Ok(());
+    }
+    Err(waits::stopped(&Stop::Ended(Ended::StaleImport { imported, own }), options).into())
 }
 
 /// Opens the store, and keeps, discards or sets it aside as the supervisor decides. Also returns
@@ -118,24 +164,15 @@ impl Member {
 fn open_store(
     options: &Options,
     supervisor: &mut Supervisor,
+    zookeeper: Option<&ZooKeeperData>,
 ) -> Result<(OpenStore, Role, Option<ZooKeeperData>), Failure> {
     let data = options.data()?;
     let server = options.id()?;
-    let zookeeper = match ZooKeeperData::find(options) {
-        // The option also lets a server start that may not read ZooKeeper's files.
-        Err(_) if options.bootstrap_empty == Some(true) => None,
-        found => found?,
-    };
-    // Opening writes to the store, which would make it look recent.
-    if let Some(existing) = &zookeeper {
-        existing.check_older_than(data)?;
-    }
-    let zookeeper = if options.bootstrap_empty == Some(true) { None } else { zookeeper };
     // A lone server must not start empty beside ZooKeeper's data. If there are other servers, one
     // of them may have imported that data, so this one starts and waits to join it.
     let refuse_to_hide_data = || {
         existing::check_no_misplaced_store(data)?;
-        match &zookeeper {
+        match zookeeper {
             Some(existing) if !options.has_other_servers() => Err(existing.to_string()),
             _ => Ok(()),
         }
@@ -174,7 +211,7 @@ fn open_store(
     }
     // A server that has just taken another id waits for the cluster that it has met, and not
     // because of ZooKeeper's data.
-    let unimported = if hides_data && chosen_id == server { zookeeper } else { None };
+    let unimported = if hides_data && chosen_id == server { zookeeper.cloned() } else { None };
     Ok((store, opening.role, unimported))
 }
 
@@ -184,7 +221,7 @@ fn configure(
     store: &OpenStore,
     role: Role,
     logger: &Logger,
-) -> Result<Config, Failure> {
+) -> ConfigBuilder {
     let has_state = store.restored.has_state();
     if role == Role::Founder && !has_state && options.peer.is_some() && options.peers.is_none() {
         console::log(
@@ -201,5 +238,5 @@ fn configure(
     // cluster use its default size, although `limits` is called.
     let config = quorate::internal::with_default_history(config.limits(options.limits()));
     let config = quorate::internal::with_unreachable(config, options.peer.is_none());
-    Ok(config.found_at_once(options.found_at_once == Some(true)).build()?)
+    config.found_at_once(options.found_at_once == Some(true))
 }

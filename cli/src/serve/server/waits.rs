@@ -105,6 +105,11 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
             options.data.clone().unwrap_or_default().display()
         );
     };
+    if let (Ended::StaleImport { .. }, Some(data)) = (why, &options.data) {
+        if let Ok(Some(zookeeper)) = ZooKeeperData::find(options) {
+            return format!("{why}. {}", zookeeper.steps_after_stale_import(data));
+        }
+    }
     // The store was lost, was rolled back, lacks entries that the member has confirmed (`Forgot`),
     // was removed from the cluster or is damaged, so a restart on it would fail again.
     let is_store_unusable = matches!(

@@ -6,45 +6,45 @@
 use std::{fs, path::Path};
 
 /// The entries of an ACL: permission bits (31 for all, 1 for read), scheme and id.
-pub(super) type Acl<'a> = &'a [(i32, &'a str, &'a str)];
+pub(crate) type Acl<'a> = &'a [(i32, &'a str, &'a str)];
 
-pub(super) const OPEN: Acl<'static> = &[(31, "world", "anyone")];
+pub(crate) const OPEN: Acl<'static> = &[(31, "world", "anyone")];
 /// The `ctime` of every znode in a snapshot. Its `mtime` is one more.
-pub(super) const TIME_MS: i64 = 1_600_000_000_000;
+pub(crate) const TIME_MS: i64 = 1_600_000_000_000;
 
 /// A znode in a snapshot.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Znode<'a> {
-    pub(super) path: &'a str,
-    pub(super) data: Option<&'a [u8]>,
+pub(crate) struct Znode<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) data: Option<&'a [u8]>,
     /// The position in the snapshot's table of ACLs, or `None` for an open ACL.
-    pub(super) acl: Option<i64>,
+    pub(crate) acl: Option<i64>,
     /// The `czxid`, `mzxid` and `pzxid` alike.
-    pub(super) zxid: i64,
-    pub(super) version: i32,
+    pub(crate) zxid: i64,
+    pub(crate) version: i32,
     /// The stored `cversion`, which is the next sequence number of a child.
-    pub(super) children_made: i32,
-    pub(super) aversion: i32,
+    pub(crate) children_made: i32,
+    pub(crate) aversion: i32,
     /// The `ephemeralOwner`: 0, a session id, or the mark of a container or a TTL.
-    pub(super) owner: i64,
+    pub(crate) owner: i64,
 }
 
 /// Returns an empty, persistent znode with an open ACL.
-pub(super) fn znode(path: &str) -> Znode<'_> {
+pub(crate) fn znode(path: &str) -> Znode<'_> {
     Znode { path, data: Some(b""), zxid: 1, ..Znode::default() }
 }
 
 #[derive(Default)]
-pub(super) struct Snapshot<'a> {
-    pub(super) sessions: &'a [i64],
-    pub(super) acls: &'a [Acl<'a>],
+pub(crate) struct Snapshot<'a> {
+    pub(crate) sessions: &'a [i64],
+    pub(crate) acls: &'a [Acl<'a>],
     /// The znodes other than the root and `/zookeeper`.
-    pub(super) znodes: &'a [Znode<'a>],
+    pub(crate) znodes: &'a [Znode<'a>],
 }
 
 impl Snapshot<'_> {
     /// Writes the snapshot to `dir`, as one that began at `zxid`.
-    pub(super) fn write(&self, dir: &Path, zxid: i64) {
+    pub(crate) fn write(&self, dir: &Path, zxid: i64) {
         // The header has a magic number, the format version and a database id.
         let mut out = Record(b"ZKSN".to_vec()).int(2).long(-1).count(self.sessions);
         for session in self.sessions {
@@ -73,7 +73,7 @@ impl Snapshot<'_> {
 
 /// A transaction in a log. `kind` is ZooKeeper's opcode. Session 1 makes the transactions that need
 /// no particular one.
-pub(super) struct Txn {
+pub(crate) struct Txn {
     session: i64,
     kind: i32,
     body: Record,
@@ -81,7 +81,7 @@ pub(super) struct Txn {
 
 impl Txn {
     /// Creates a znode, which is ephemeral if it has the session `owner`.
-    pub(super) fn create(path: &str, data: &str, acl: Acl<'_>, owner: Option<i64>) -> Self {
+    pub(crate) fn create(path: &str, data: &str, acl: Acl<'_>, owner: Option<i64>) -> Self {
         let mut body = Record::default().text(path).text(data).acl(acl);
         body.0.push(owner.is_some().into());
         // The last field is the parent's new `cversion`.
@@ -89,12 +89,12 @@ impl Txn {
     }
 
     /// Sets the data of a znode, which has `version` afterwards.
-    pub(super) fn set(path: &str, data: &str, version: i32) -> Self {
+    pub(crate) fn set(path: &str, data: &str, version: i32) -> Self {
         Self { session: 1, kind: 5, body: Record::default().text(path).text(data).int(version) }
     }
 
     /// Closes a session. Servers before 3.6 log no paths.
-    pub(super) fn close(session: i64, paths: Option<&[&str]>) -> Self {
+    pub(crate) fn close(session: i64, paths: Option<&[&str]>) -> Self {
         let list = |paths: &[&str]| {
             paths.iter().fold(Record::default().count(paths), |list, path| list.text(path))
         };
@@ -103,7 +103,7 @@ impl Txn {
 }
 
 /// Writes a log whose first transaction has the zxid `first`.
-pub(super) fn write_log(dir: &Path, first: i64, txns: &[Txn]) {
+pub(crate) fn write_log(dir: &Path, first: i64, txns: &[Txn]) {
     // The header has a magic number, the format version and a database id.
     let mut out = Record(b"ZKLG".to_vec()).int(2).long(0);
     for (zxid, txn) in (first..).zip(txns) {

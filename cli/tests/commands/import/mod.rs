@@ -7,7 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 mod damage;
-mod files;
+pub(crate) mod files;
 mod new_store;
 mod running_cluster;
 

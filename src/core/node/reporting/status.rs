@@ -476,6 +476,19 @@ pub enum Ended {
     /// those of the founders.
     #[error(transparent)]
     OtherParameters(crate::base::config::OtherParameters),
+    /// The cluster was imported from a ZooKeeper server that lagged behind the one that this
+    /// `quorate serve` replaces. Import the more recent files instead.
+    #[error(
+        "the cluster was imported from ZooKeeper up to transaction {:#x}, but ZooKeeper's files on \
+         this server reach {:#x}",
+        imported.as_u64(), own.as_u64()
+    )]
+    StaleImport {
+        /// ZooKeeper's last transaction that the import includes.
+        imported: Zxid,
+        /// The last change in ZooKeeper's files on this server.
+        own: Zxid,
+    },
     /// The log contains an entry that this release cannot apply. Start the release that the error
     /// names, on the same directory.
     #[error("log entry {index} cannot be applied: {error}{}", release_advice(*needs))]

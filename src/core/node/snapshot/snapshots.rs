@@ -7,7 +7,10 @@
 //! Dropping a frozen state can take long, so it goes to `drain.garbage`.
 
 use crate::{
-    base::{id::NodeId, mutant::Mutant},
+    base::{
+        id::{Lineage, NodeId},
+        mutant::Mutant,
+    },
     core::{
         consensus::Replication,
         namespace::Decoder,
@@ -420,6 +423,14 @@ impl Node {
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
             // Stop before acknowledging, because this member would measure time differently.
             self.end(Ended::OtherParameters(other));
+            return;
+        }
+        let own = self.config.zookeeper_zxid;
+        let imported = Lineage::imported_zxid(&namespace.ancestry().predecessors);
+        if let Some(imported) = imported.filter(|imported| *imported < own) {
+            // Stop before acknowledging, so that this member never counts towards the majority
+            // that the imported cluster needs in order to serve.
+            self.end(Ended::StaleImport { imported, own });
             return;
         }
 

@@ -7,6 +7,7 @@
 mod history;
 mod jute;
 mod known_error;
+mod last_change;
 mod log;
 mod replay;
 mod snappy;
@@ -25,6 +26,7 @@ use super::{
 };
 use crate::console;
 use history::{COUNTER_MASK, History};
+pub(crate) use last_change::last_change;
 use log::Log;
 use replay::Txn;
 

@@ -39,6 +39,12 @@ impl<'a> Txn<'a> {
         })
     }
 
+    /// Returns whether an import would differ without this transaction. It copies no sessions and
+    /// no ephemeral znodes.
+    pub(super) fn matters_to_import(&self) -> bool {
+        !matches!(self.kind, FAILED | CREATE_SESSION | CLOSE_SESSION)
+    }
+
     /// Applies the transaction. Returns the digest of the resulting tree, if the server logged one.
     pub(super) fn apply(self, tree: &mut Tree, acls: &mut AclTable) -> io::Result<Option<u64>> {
         // In a znode's owner field, some session ids look like the marker of a TTL znode. The tree
