@@ -2,8 +2,8 @@
 
 earlier_rules.py OLD_DIR NEW_DIR
 
-Each directory is the output of a Cargo build, with `quorate`. The servers start with release 0.10 on
-copies of tests/stores/0.9, and server 2 is upgraded. Exits with 0 if:
+Each directory is the output of a Cargo build, with `quorate`. The servers start with release 0.10
+on copies of tests/stores/0.9, and server 2 is upgraded. Exits with 0 if:
 
 - server 2 is not ready, and `health` and `status` say why;
 - `finish-upgrade` needs the superuser;
