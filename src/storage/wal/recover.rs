@@ -323,6 +323,7 @@ impl Recovered {
         }
         self.cut_sectors = tail.written;
         self.cut_sectors.extend(tail.damaged);
+        self.cut_sectors.extend(tail.damaged_unused);
         self.offset = start;
         Ok(())
     }
@@ -335,6 +336,7 @@ impl Recovered {
         start: u64,
     ) -> Result<TrailingSectors, WalError> {
         let mut tail = TrailingSectors::default();
+        let header_at = start.max(SECTOR as u64);
         let mut at = start;
         while at < reader.length {
             let piece = reader.read(at, (reader.length - at).min(PIECE_BYTES))?;
@@ -344,6 +346,9 @@ impl Recovered {
                     // Zeros, or the old contents of a recycled file.
                     WrittenBy::Never | WrittenBy::Earlier => {}
                     WrittenBy::This => tail.written.push(offset),
+                    WrittenBy::Damaged if self.is_unused(sector, stamps, offset == header_at) => {
+                        tail.damaged_unused.push(offset);
+                    }
                     WrittenBy::Damaged => tail.damaged.push(offset),
                     WrittenBy::Later => tail.later = tail.later.or(Some(offset)),
                 }
@@ -351,6 +356,21 @@ impl Recovered {
             at += piece.len() as u64;
         }
         Ok(tail)
+    }
+
+    /// Returns whether a sector with an invalid stamp still shows that the next batch has not
+    /// written it (docs/design/storage.md, "Damage in unused space"). `is_first` says whether it
+    /// would have the header of that batch.
+    fn is_unused(&self, sector: &[u8], stamps: Stamps, is_first: bool) -> bool {
+        if !is_first {
+            return stamps.was_earlier(sector, self.next_lsn, (0..64).map(|bit| 1 << bit));
+        }
+        if let Some(header) = BatchHeader::decode(sector) {
+            return header.lsn < self.next_lsn;
+        }
+        let one_byte = (0..8).flat_map(|byte| (1..=0xff).map(move |bits| bits << (8 * byte)));
+        sector.iter().skip(STAMP).all(|byte| *byte == 0)
+            || stamps.was_earlier(sector, self.next_lsn, one_byte)
     }
 
     /// Returns the end offset of the batch at `start`, if its header is valid.
@@ -371,8 +391,11 @@ impl Recovered {
 struct TrailingSectors {
     /// The offsets of the expected batch's sectors, in ascending order.
     written: Vec<u64>,
-    /// The offsets of sectors with invalid stamps, in ascending order.
+    /// The offsets of sectors with invalid stamps that the expected batch may have written, in
+    /// ascending order.
     damaged: Vec<u64>,
+    /// The offsets of the other sectors with invalid stamps.
+    damaged_unused: Vec<u64>,
     /// The offset of the first sector that belongs to a later batch.
     later: Option<u64>,
 }

@@ -45,6 +45,19 @@ impl Stamps {
             WrittenBy::Damaged
         }
     }
+
+    /// Returns whether the stamp of `sector` is that of a batch before `expected`, once the bits in
+    /// one of the masks `flips` are flipped back.
+    pub(super) fn was_earlier(
+        self,
+        sector: &[u8],
+        expected: u64,
+        mut flips: impl Iterator<Item = u64>,
+    ) -> bool {
+        let Some(stamp) = sector.first_chunk::<STAMP>() else { return false };
+        let stamp = u64::from_le_bytes(*stamp);
+        flips.any(|flip| (1..expected).contains(&(unmix(stamp ^ flip) ^ self.key)))
+    }
 }
 
 /// Returns whether a sector has only zeros, apart from a flipped bit. A written one has far more

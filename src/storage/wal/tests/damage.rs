@@ -228,6 +228,47 @@ fn damage_behind_the_last_batch_costs_nothing() {
     }
 }
 
+/// Storage rule S4.
+#[test]
+fn damage_behind_the_last_batch_of_a_reused_segment_costs_nothing() {
+    let fs = MemoryFs::new();
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    // Each batch has two sectors.
+    for index in 1..=3 {
+        wal.persist(&Write { entries: vec![entry(index, 1, &[7; 600])], ..Write::default() })
+            .expect("a sound disk");
+    }
+    drop(wal);
+    let path = dir().join("wal-0000000000000001.log");
+    let sound = fs.contents(&path).expect("it is there");
+    let unused = last_batch(&sound) + 1024;
+    let stale_header = &sound[512..1024];
+    let stale_items = &sound[1024..1536];
+    let blank = &[0; 512][..];
+
+    // Each case has the contents of the first unused sector, and the bits that flip in its stamp.
+    let bits = (0..64).flat_map(|bit| [(stale_header, 1_u64 << bit), (stale_items, 1 << bit)]);
+    let bursts = [(stale_items, 0x5a << 24), (stale_header, u64::MAX), (blank, u64::MAX)];
+    for (sector, flipped) in bits.chain(bursts) {
+        let mut bytes = sound.clone();
+        bytes[unused..unused + 512].copy_from_slice(sector);
+        for (byte, flipped) in bytes[unused..].iter_mut().zip(flipped.to_le_bytes()) {
+            *byte ^= flipped;
+        }
+        let fork = fs.fork();
+        fork.put(&path, &bytes);
+        let (_, restored) = open_small(&fork).expect("the log is intact");
+        assert_eq!((restored.tail_cut, restored.entries.len()), (false, 3), "{flipped:x}");
+        assert!(fork.contents(&path).as_ref() == Some(&sound), "the damage is erased");
+    }
+
+    // Without a trace of its earlier contents, the sector may have held an acknowledged batch.
+    let mut bytes = sound.clone();
+    bytes[unused..unused + 512].fill(0x5a);
+    fs.put(&path, &bytes);
+    assert!(open_small(&fs).expect("the tail is cut").1.tail_cut);
+}
+
 /// Storage rule S5.
 #[test]
 fn a_cut_is_remembered_until_the_node_has_noted_it() {
