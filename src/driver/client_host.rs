@@ -10,7 +10,7 @@ use slog::Logger;
 use super::loop_waker::LoopWaker;
 use crate::{
     base::{
-        config::{ConfigError, FRAME_LIMIT_MIN, default_logger},
+        config::{ConfigError, FRAME_LIMIT_MIN, default_logger, escaping_logger},
         id::{ClusterId, NodeId},
         time::Now,
     },
@@ -112,6 +112,7 @@ impl ClientHost {
     /// `log`.
     #[must_use]
     pub fn logger(mut self, logger: Logger) -> Self {
+        let logger = escaping_logger(logger);
         self.context.shared.set_logger(logger.clone());
         self.channels.set_logger(logger.clone());
         if let Some(clock) = &mut self.turn_clock {

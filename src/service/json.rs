@@ -462,7 +462,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
 /// Logs a value that does not decode, which a caller of `latest` would not notice.
 pub(super) fn warn_of_decode_error(client: &Client, error: &Error) {
     slog::warn!(client.shared().logger(), "a followed value does not decode, and is ignored: \
-        correct it"; "why" => %error.to_string().escape_debug());
+        correct it"; "why" => %error);
 }
 
 impl Unread {

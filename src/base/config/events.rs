@@ -34,7 +34,7 @@ use tracing::{Value, field};
 /// # Ok::<(), quorate::options::ConfigError>(())
 /// ```
 pub fn tracing_logger() -> Logger {
-    Logger::root(Events, slog::o!())
+    super::escaping_logger(Logger::root(Events, slog::o!()))
 }
 
 /// The `slog` drain that forwards to `tracing`.

@@ -6,6 +6,7 @@
 #[cfg(feature = "driver")]
 pub(crate) mod address;
 mod anchored;
+mod escaping;
 #[cfg(feature = "tracing")]
 mod events;
 mod limits;
@@ -30,6 +31,7 @@ use crate::base::{
     time::as_micros,
 };
 
+pub(crate) use self::escaping::escaping_logger;
 #[cfg(feature = "tracing")]
 pub use self::events::tracing_logger;
 #[cfg(feature = "tracing")]
@@ -626,7 +628,7 @@ impl ConfigBuilder {
     /// Every record includes the member id. Logging never affects the bytes that the member sends
     /// or stores. By default, records go to `tracing` or `log`.
     pub fn logger(mut self, logger: Logger) -> Self {
-        self.config.logger = logger;
+        self.config.logger = escaping_logger(logger);
         self
     }
 

@@ -552,7 +552,7 @@ impl Builder {
 impl Builder {
     /// Sets the logger. By default, records go to `tracing` or `log`.
     pub fn logger(mut self, logger: Logger) -> Self {
-        self.logger = logger;
+        self.logger = crate::base::config::escaping_logger(logger);
         self
     }
 

@@ -264,7 +264,7 @@ impl Term {
         let is_recorded = self.is_uninterrupted() && self.end_with_error(&message);
         if !is_recorded {
             slog::info!(self.logger(), "a job has failed after its interruption";
-                "path" => %self.0.path, "error" => %message.escape_debug());
+                "path" => %self.0.path, "error" => %message);
             self.end();
         }
     }

@@ -31,6 +31,8 @@ use std::{
 use bytes::Bytes;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
+use crate::base::config::escaping_logger;
+
 /// Calls code of the application, and ignores its panic.
 pub(crate) fn guarded(call: impl FnOnce()) {
     let Err(payload) = catch_unwind(AssertUnwindSafe(call)) else { return };
@@ -96,9 +98,9 @@ impl AsRef<[u8]> for Guarded<Bytes> {
     }
 }
 
-/// Returns a logger that loses a record if `logger` panics at it.
+/// Returns a logger that loses a record if `logger` panics at it, and that escapes its text.
 pub(crate) fn guarded_logger(logger: Logger) -> Logger {
-    Logger::root(Guarded::new(logger), slog::o!())
+    Logger::root(Guarded::new(escaping_logger(logger)), slog::o!())
 }
 
 impl Drain for Guarded<Logger> {

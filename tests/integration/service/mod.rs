@@ -26,6 +26,7 @@ mod invoices;
 mod jobs;
 mod lifetimes;
 mod locks;
+mod log_escaping;
 mod members;
 mod memory;
 mod names;

@@ -189,7 +189,7 @@ impl Connect {
     /// Sets the logger. By default, records go to `tracing` or `log`.
     #[must_use]
     pub fn logger(mut self, logger: Logger) -> Self {
-        self.options.logger = logger;
+        self.options.logger = crate::base::config::escaping_logger(logger);
         self
     }
 
