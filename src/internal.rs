@@ -102,6 +102,18 @@ pub use crate::{
     storage::disk::log::Log,
 };
 
+/// Returns the process's limit of open files, if it has one and may read it.
+#[cfg(feature = "tcp")]
+pub fn descriptors_max() -> Option<u64> {
+    crate::sys::platform::system::descriptors_max()
+}
+
+/// Returns the name of this machine or container.
+#[cfg(feature = "tcp")]
+pub fn host_name() -> String {
+    crate::sys::platform::system::host_name()
+}
+
 /// Opens a log on any file system.
 ///
 /// # Errors

@@ -105,6 +105,29 @@ fn calls_in_the_child_of_a_fork_fail_and_leave_the_parent_alone() {
     assert_eq!(other.get("/key").wait().unwrap().unwrap(), "old");
 }
 
+#[cfg(unix)]
+#[test]
+fn the_child_of_a_fork_neither_writes_to_a_log_nor_unlocks_it() {
+    use quorate::{
+        ClusterId, NodeId,
+        node::Write,
+        wal::{Wal, WalError},
+    };
+    let _exclusive = FORKING.write().unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let open = || Wal::open(data.path(), ClusterId::named("orders"), NodeId::new(1).unwrap());
+    let mut write = Write::default();
+    write.local = Some("record".into());
+    let mut wal = Some(open().unwrap().0);
+    let has_succeeded = in_child(|| {
+        let result = wal.take().unwrap().persist(&write);
+        assert!(matches!(result, Err(WalError::Forked { .. })), "{result:?}");
+    });
+    assert!(has_succeeded());
+    assert!(matches!(open(), Err(WalError::Locked { .. })));
+    wal.unwrap().persist(&write).unwrap();
+}
+
 /// A program that is being started has the same copies until its `exec`.
 #[cfg(target_os = "linux")]
 #[test]

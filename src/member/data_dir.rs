@@ -44,11 +44,14 @@ impl InstanceStore {
 }
 
 impl DataDir {
-    /// Creates the directory, and completes an interrupted [`set_aside`](Self::set_aside).
-    pub(super) fn prepare(&self) -> Result<(), WalError> {
-        self.fs
-            .create_dir(&self.path)
-            .map_err(|error| WalError::io("create", &self.path, error))?;
+    /// Creates the directory, and completes an interrupted [`set_aside`](Self::set_aside). All
+    /// later calls act on this directory, and fail once it has left its path.
+    pub(super) fn prepare(&mut self) -> Result<(), WalError> {
+        let not_created = |error| WalError::io("create", &self.path, error);
+        if let Some(pinned) = self.fs.pin(&self.path).map_err(not_created)? {
+            self.fs = pinned;
+        }
+        self.fs.create_dir(&self.path).map_err(not_created)?;
         if self.interrupted_move()?.is_some() {
             self.set_aside()?;
         }

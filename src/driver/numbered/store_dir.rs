@@ -50,12 +50,18 @@ impl StoreDir {
     }
 
     /// Opens the store of the server of `id`, under the member id that it has last taken. Creates a
-    /// store for `id` if there is none.
+    /// store for `id` if there is none. All later calls act on the same directory, and fail once it
+    /// has left its path.
     ///
     /// # Errors
     ///
     /// Fails if the directory cannot be used, or has the store of another server or cluster.
     pub fn open(&mut self, id: NodeId) -> Result<OpenStore, WalError> {
+        let pinned = self.fs.pin(&self.path);
+        if let Some(pinned) = pinned.map_err(|error| WalError::io("make", &self.path, error))? {
+            self.fs = pinned;
+        }
+
         if self.fs.open_read(&self.path.join(INCOMPLETE)).is_ok() {
             // A change of the files was interrupted, so the remaining ones are no valid store.
             let removed = self.remove_incomplete_store();

@@ -53,6 +53,8 @@ pub(super) enum Work {
     Remove(Vec<String>),
     /// Verifies part of a full segment or a finished snapshot (storage rule S12).
     Scrub(Scrub),
+    /// Does nothing. Its result makes an idle log report that it has lost its lock.
+    CheckLock,
 }
 
 /// The position at which scrubbing continues.
@@ -91,6 +93,7 @@ impl Chore {
         let result = match &mut self.work {
             Work::Prepare { name, length } => prepare(&*self.fs, &self.dir, name, *length),
             Work::Verify(file) => snapshot::verify(&*self.fs, &self.dir, self.store, file),
+            Work::CheckLock => Ok(()),
             Work::Remove(names) => remove_all(&*self.fs, &self.dir, names),
             Work::Scrub(Scrub::Segment(place)) => scrub_segment(&*self.fs, &self.dir, place),
             Work::Scrub(Scrub::Snapshot(SnapshotScrub { file, at, crc })) => {

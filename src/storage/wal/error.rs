@@ -69,6 +69,28 @@ pub enum WalError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// The directory, one of its ancestors or its file `LOCK` was moved, deleted or replaced while
+    /// the store was open. Open the store again, at its present path.
+    #[error(
+        "{} was moved, deleted or replaced while the store was open: open the store again at its \
+         present path",
+        path.display()
+    )]
+    Moved {
+        /// The path that no longer leads to the directory or the file.
+        path: PathBuf,
+    },
+    /// The store was opened before a `fork`, and this is the child. Only the parent may write to
+    /// it. Fork first, and then open the store.
+    #[error(
+        "{} belongs to the process from which this one was forked: fork first, and open the store \
+         afterwards",
+        path.display()
+    )]
+    Forked {
+        /// The data directory, or its file `LOCK`.
+        path: PathBuf,
+    },
     /// Durable data is corrupt. The store was not modified. A `Member` that has peers repairs
     /// itself; otherwise [replace the member](crate::manual::operating#replacing-a-member).
     #[error(
@@ -176,12 +198,14 @@ pub enum WalError {
 }
 
 impl From<WalError> for DiskError {
-    /// Converts the error for the node. The remedy of a failed operation, or of a corrupt or
-    /// missing file, is omitted because the node adds its own. Other errors keep their whole text.
+    /// Converts the error for the node. The remedy is omitted where the node adds an
+    /// equivalent one. Other errors keep their whole text.
     fn from(error: WalError) -> Self {
         use WalError as E;
         let fault = match &error {
             E::NoSpace { .. } => DiskFault::Full,
+            E::Moved { .. } => DiskFault::Moved,
+            E::Forked { .. } => DiskFault::Forked,
             error if error.is_damage() => DiskFault::Damaged,
             _ => DiskFault::Failed,
         };
@@ -195,6 +219,8 @@ impl From<WalError> for DiskError {
                 format!("{} is corrupt at byte {offset}: {reason}", file.display())
             }
             E::Missing { file } => format!("{} is missing", file.display()),
+            E::Moved { path } => format!("{} was moved, deleted or replaced", path.display()),
+            E::Forked { path } => format!("{} belongs to the parent process", path.display()),
             error => error.to_string(),
         };
         Self { fault, why }
@@ -205,6 +231,11 @@ impl WalError {
     /// Wraps the I/O error of the operation `op`, and recognizes a lack of space, descriptors or
     /// memory.
     pub(crate) fn io(op: &'static str, path: &Path, source: io::Error) -> Self {
+        // A pinned file system has refused the operation.
+        let source = match source.downcast::<Self>() {
+            Ok(error) => return error,
+            Err(source) => source,
+        };
         let path = path.to_path_buf();
         let has_code =
             |codes: &[i32]| source.raw_os_error().is_some_and(|code| codes.contains(&code));

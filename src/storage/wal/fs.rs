@@ -3,16 +3,18 @@
 //! No other module of the log accesses the operating system's file system directly.
 
 mod direct;
+mod pinned;
 
 use std::{
     fmt,
     fs::{File, OpenOptions},
     io,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Arc, Mutex},
 };
 
-use self::direct::Direct;
+use self::{direct::Direct, pinned::PinnedFs};
+use super::WalError;
 use crate::{
     base::collections,
     sys::platform::{self, FileLock},
@@ -109,6 +111,28 @@ pub trait Fs: Send + Sync + fmt::Debug {
         path.to_owned()
     }
 
+    /// Creates a directory like [`create_dir`](Self::create_dir), and returns a file system for the
+    /// paths in it that never acts on another directory, whatever those paths lead to later.
+    ///
+    /// Returns `None`, and does nothing, if `self` has that property already. The default
+    /// implementation does so.
+    ///
+    /// # Errors
+    ///
+    /// Returns any underlying I/O error.
+    fn pin(&self, _dir: &Path) -> io::Result<Option<Arc<dyn Fs>>> {
+        Ok(None)
+    }
+
+    /// Checks that the directory of a [pinned](Self::pin) file system may still be used.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Moved` or `Forked`.
+    fn check_pinned(&self) -> Result<(), WalError> {
+        Ok(())
+    }
+
     /// Returns a file of the store in `dir` that all users of the machine can read, if there is
     /// one.
     fn find_exposed(&self, _dir: &Path) -> Option<PathBuf> {
@@ -186,6 +210,15 @@ pub trait FsFile: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Checks that a file from [`Fs::lock`] still excludes all other writers.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Moved` or `Forked`.
+    fn check_lock(&self) -> Result<(), WalError> {
+        Ok(())
+    }
+
     /// Returns `true` if the file is empty.
     ///
     /// # Errors
@@ -217,6 +250,11 @@ impl Fs for OsFs {
             Some(resolved)
         };
         path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
+    }
+
+    fn pin(&self, dir: &Path) -> io::Result<Option<Arc<dyn Fs>>> {
+        self.create_dir(dir)?;
+        Ok(Some(Arc::new(PinnedFs::open(dir)?)))
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
@@ -267,9 +305,7 @@ impl Fs for OsFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
-        let file = platform::file::open_or_create(path)?;
-        let lock = FileLock::acquire(&file)?;
-        Ok(Box::new(OsFile { _lock: Some(lock), ..OsFile::new(file) }))
+        Ok(Box::new(OsFile::locked(platform::file::open_or_create(path)?, path)?))
     }
 
     fn find_exposed(&self, dir: &Path) -> Option<PathBuf> {
@@ -287,13 +323,31 @@ struct OsFile {
     had_link: bool,
     /// The direct I/O state, while writes bypass the page cache.
     direct: Mutex<Option<Direct>>,
-    _lock: Option<FileLock>,
+    lock: Option<HeldLock>,
+}
+
+/// The lock on an [`OsFile`]. It excludes another process only while `path` leads to that file.
+#[derive(Debug)]
+struct HeldLock {
+    lock: FileLock,
+    path: PathBuf,
+    /// The device and the inode of the file, if the file system has constant ones.
+    identity: Option<[u64; 2]>,
 }
 
 impl OsFile {
     fn new(file: File) -> Self {
         let had_link = !platform::file::lacks_links(&file);
-        Self { file, had_link, direct: Mutex::new(None), _lock: None }
+        Self { file, had_link, direct: Mutex::new(None), lock: None }
+    }
+
+    /// Locks `file`, which was opened at `path`.
+    fn locked(file: File, path: &Path) -> io::Result<Self> {
+        let lock = FileLock::acquire(&file)?;
+        let identity = platform::file::identity(&file).ok();
+        let identity = identity.filter(|identity| !platform::file::is_displaced(*identity, path));
+        let lock = HeldLock { lock, path: path.to_owned(), identity };
+        Ok(Self { lock: Some(lock), ..Self::new(file) })
     }
 
     /// Turns off direct I/O and returns the file for buffered access.
@@ -306,6 +360,17 @@ impl OsFile {
 }
 
 impl FsFile for OsFile {
+    fn check_lock(&self) -> Result<(), WalError> {
+        let Some(HeldLock { lock, path, identity }) = &self.lock else { return Ok(()) };
+        if lock.is_forked() {
+            return Err(WalError::Forked { path: path.clone() });
+        }
+        if identity.is_some_and(|identity| platform::file::is_displaced(identity, path)) {
+            return Err(WalError::Moved { path: path.clone() });
+        }
+        Ok(())
+    }
+
     fn is_deleted(&self) -> bool {
         self.had_link && platform::file::lacks_links(&self.file)
     }
@@ -326,11 +391,13 @@ impl FsFile for OsFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
         if let Ok(Some(direct)) = self.direct.lock().as_deref_mut() {
             match direct.write_at(&self.file, bytes, offset) {
-                // The file system or the position of this write rules out direct I/O. The file then
-                // stays buffered.
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                // The file system, a sandbox or the position of this write rules out direct I/O.
+                // The file then stays buffered.
+                Err(error)
+                    if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {}
                 written => return written,
             }
         }

@@ -3,7 +3,8 @@
 //!
 //! Writes to a deleted file succeed, but no restart finds them. The log therefore checks after each
 //! sync that the active segment still has a link, and again before it starts the next one. An idle
-//! member checks it periodically.
+//! member checks it periodically. Before each write, the log checks that it is still the only
+//! writer (docs/design/storage.md, "One writer").
 
 mod install;
 mod room;
@@ -44,6 +45,10 @@ use room::{Interrupted, WriteProgress};
 /// A member's write-ahead log.
 ///
 /// One thread owns the log. Maintenance tasks ([`Chore`]) run on other threads.
+///
+/// The log belongs to the process that has opened it, and to the directory that it has opened. It
+/// fails with [`WalError::Forked`] in the child of a `fork`, and with [`WalError::Moved`] once the
+/// directory has left its path.
 ///
 /// ```
 /// use quorate::{ClusterId, NodeId, node::Write, wal::Wal};
@@ -311,6 +316,23 @@ impl Wal {
         self.active.as_ref().is_some_and(|active| active.file.is_deleted())
     }
 
+    /// Checks that the lock still excludes all other writers.
+    fn check_lock(&self) -> Result<(), WalError> {
+        let Err(error) = self.lock.check_lock() else { return Ok(()) };
+        // The lock is the cause only if neither the directory nor the log itself is gone.
+        self.fs.check_pinned()?;
+        self.check_not_deleted()?;
+        Err(error)
+    }
+
+    fn check_not_deleted(&self) -> Result<(), WalError> {
+        if self.is_deleted() {
+            let file = self.dir.join(segment_name(self.manifest.active_segment));
+            return Err(WalError::Missing { file });
+        }
+        Ok(())
+    }
+
     /// Returns the next maintenance task to run on a background thread, or `None` if none is due.
     pub fn chore(&mut self) -> Option<Chore> {
         if self.poisoned.is_some() {
@@ -386,7 +408,7 @@ impl Wal {
                         // Retry the removal after the next manifest write.
                         Work::Remove(names) => log.garbage_after_manifest.extend(names),
                         Work::Scrub(place) => log.scrub_next = Some(place),
-                        Work::Prepare { .. } | Work::Verify(_) => {}
+                        Work::Prepare { .. } | Work::Verify(_) | Work::CheckLock => {}
                     }
                     Ok(())
                 }
@@ -399,6 +421,8 @@ impl Wal {
                     log.spare_lacked_space = false;
                     Ok(())
                 }
+                // `run_or_poison` has made the check.
+                (Work::CheckLock, Ok(())) => Ok(()),
                 (Work::Verify(file), Ok(())) => log.snapshot_verified(&file),
                 (Work::Remove(_), Ok(())) => {
                     // The paused tasks may succeed with the space that is now free.
@@ -439,7 +463,7 @@ impl Wal {
         if let Some(cause) = &self.poisoned {
             return Err(WalError::Poisoned { cause: cause.clone() });
         }
-        let result = match work(self) {
+        let result = match self.check_lock().and_then(|()| work(self)) {
             Err(error) if !error.is_passing() && Mutant::DiskErrorForgiven.active() => Ok(()),
             result => result,
         };
@@ -588,10 +612,7 @@ impl Wal {
     /// The segment is durably recorded in the manifest before its first item is written, so that
     /// recovery detects a missing segment.
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
-        if self.is_deleted() {
-            let file = self.dir.join(segment_name(self.manifest.active_segment));
-            return Err(WalError::Missing { file });
-        }
+        self.check_not_deleted()?;
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
             // The write waits while the spare is filled with zeros, which takes a sync for every

@@ -38,7 +38,9 @@ pub(super) fn open(
     options: WalOptions,
 ) -> Result<(Wal, Restored), WalError> {
     options.check()?;
-    fs.create_dir(dir).map_err(|error| WalError::io("make", dir, error))?;
+    let not_made = |error| WalError::io("make", dir, error);
+    let fs = fs.pin(dir).map_err(not_made)?.unwrap_or(fs);
+    fs.create_dir(dir).map_err(not_made)?;
     let lock = lock(&*fs, dir)?;
     let names = fs.list(dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut manifest = match Manifest::read(&*fs, dir)? {

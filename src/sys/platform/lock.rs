@@ -8,6 +8,9 @@ use super::{Creator, file};
 ///
 /// Closing the file would not be enough. While another thread starts a program, the new process has
 /// copies of all descriptors, and each copy keeps the lock.
+///
+/// The lock therefore belongs to the process that has acquired it. The copy in the child of a
+/// `fork` protects nothing, and its drop has no effect.
 #[derive(Debug)]
 pub(crate) struct FileLock {
     file: File,
@@ -21,11 +24,16 @@ impl FileLock {
         file::lock(&file)?;
         Ok(Self { file, creator: Creator::current() })
     }
+
+    /// Returns whether this is the copy in the child of a `fork`.
+    pub(crate) fn is_forked(&self) -> bool {
+        self.creator.is_forked()
+    }
 }
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        if !self.creator.is_forked() {
+        if !self.is_forked() {
             // After a failure, the lock still ends with the last descriptor.
             let _ = file::unlock(&self.file);
         }

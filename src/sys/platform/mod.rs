@@ -30,7 +30,7 @@ mod lock;
 pub(crate) mod socket_owners;
 
 pub(crate) use lock::FileLock;
-pub(crate) use os::file;
+pub(crate) use os::{directory::Directory, file};
 #[cfg(feature = "driver")]
 pub(crate) use os::{net, system};
 
@@ -48,6 +48,17 @@ impl Creator {
     pub(crate) fn is_forked(self) -> bool {
         self.0 != std::process::id()
     }
+}
+
+/// The ways in which a file of a [`Directory`] is opened. All of them allow reading.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OpenMode {
+    Read,
+    Write,
+    /// For writing a file that must not exist yet.
+    Create,
+    /// For writing a file that is created if it is missing.
+    WriteOrCreate,
 }
 
 /// The numbers that a file system reports about itself.

@@ -44,6 +44,22 @@ fn no_write_is_acknowledged_after_the_directory_was_deleted() {
 
 #[cfg(unix)]
 #[test]
+fn an_idle_member_stops_after_its_directory_was_replaced() {
+    let home = tempfile::tempdir().unwrap();
+    let [data, old] = ["data", "old"].map(|name| home.path().join(name));
+    let member = start(&data);
+    member.put("/key", "kept").wait().unwrap();
+    fs::rename(&data, &old).unwrap();
+    fs::create_dir(&data).unwrap();
+    wait_until(|| member.health().alive.is_err());
+    let error = member.stop().unwrap_err();
+    assert!(error.to_string().contains("data was moved"), "{error}");
+    assert_eq!(fs::read_dir(data).unwrap().count(), 0);
+    assert_eq!(start(&old).get("/key").wait(), Ok(value("kept")));
+}
+
+#[cfg(unix)]
+#[test]
 fn a_link_in_the_path_keeps_its_target() {
     let home = tempfile::tempdir().unwrap();
     let [link, old, new] = ["current", "old", "new"].map(|name| home.path().join(name));

@@ -338,6 +338,10 @@ pub enum DiskFault {
     Full,
     /// Previously durable data is corrupt or missing.
     Damaged,
+    /// The data directory or its lock was moved, deleted or replaced while it was in use.
+    Moved,
+    /// The store was opened before a `fork`, and this is the child.
+    Forked,
 }
 
 impl DiskFault {
@@ -346,6 +350,8 @@ impl DiskFault {
             Self::Failed => "the disk failed",
             Self::Full => "the disk is full",
             Self::Damaged => "stored data is damaged",
+            Self::Moved => "the store has left its place",
+            Self::Forked => "this process was forked after it had opened the store",
         }
     }
 
@@ -353,6 +359,8 @@ impl DiskFault {
         match self {
             Self::Failed => "repair the disk and restart the process on the same data",
             Self::Full => "free disk space and restart the process on the same data",
+            Self::Moved => "restart the process on the directory that it should use",
+            Self::Forked => "fork first, and open the store afterwards",
             Self::Damaged => {
                 "keep the data directory for analysis; the member must rejoin with an empty one, \
                  under a new id"

@@ -9,7 +9,7 @@ use std::mem;
 
 use crate::{
     core::node::{SnapshotWrite, Write},
-    storage::wal::{Chore, WalError, log::Wal, sizing::Sizing},
+    storage::wal::{Chore, WalError, chore::Work, log::Wal, sizing::Sizing},
 };
 
 /// A write that failed with a transient error and must be retried.
@@ -102,6 +102,9 @@ impl Wal {
     /// Refreshes the free space, and returns the task to retry after a transient error, or one
     /// that removes surplus spares. The calls are the log's only measure of time.
     pub(crate) fn resume_chores(&mut self) -> Option<Chore> {
+        if self.poisoned.is_none() && self.check_lock().is_err() {
+            return Some(self.hand_out(Work::CheckLock));
+        }
         self.refresh_free_bytes();
         let has_dropped = self.drop_surplus_spares();
         if mem::take(&mut self.chores_paused) || has_dropped { self.chore() } else { None }

@@ -9,10 +9,11 @@ use std::{
 };
 
 use rustix::{
-    fs::{FlockOperation, OFlags, fcntl_getfl, fcntl_setfl, flock, statvfs},
+    fs::{FlockOperation, OFlags, StatVfs, fcntl_getfl, fcntl_setfl, flock, statvfs},
     io::Errno,
 };
 
+use super::{ignore_unsupported, is_refusal};
 use crate::sys::platform::Space;
 
 /// Opens a file with the given options. On Windows, this waits while another program has the file
@@ -123,6 +124,30 @@ pub(crate) fn identity(file: &File) -> io::Result<[u64; 2]> {
     Ok([metadata.dev(), metadata.ino()])
 }
 
+/// Returns whether `path` is known to lead to another file than the one with this [`identity`], or
+/// to none. After a lack of permission or memory, that is not known.
+pub(crate) fn is_displaced(identity: [u64; 2], path: &Path) -> bool {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match identity_at(path) {
+        Ok(found) => found != identity,
+        Err(error) => matches!(error.kind(), NotFound | NotADirectory),
+    }
+}
+
+/// Returns the [`identity`] of the file at `path`.
+pub(super) fn identity_at(path: &Path) -> io::Result<[u64; 2]> {
+    // This leaves the file's times unread, for the same reason as `lacks_links`.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+        if let Ok(stat) = statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+            return Ok([makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino]);
+        }
+    }
+    let metadata = fs::metadata(path)?;
+    Ok([metadata.dev(), metadata.ino()])
+}
+
 /// Makes the entries of a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
@@ -147,7 +172,15 @@ pub(crate) fn is_sync_unsupported(error: &io::Error) -> bool {
 /// Returns the space that this user may still fill in the file system of `dir`, and the size of
 /// that file system.
 pub(crate) fn space(dir: &Path) -> io::Result<Space> {
-    let disk = statvfs(dir)?;
+    to_space(statvfs(dir))
+}
+
+/// Converts the result of `statvfs`. If the call is refused, the file system has no known size.
+pub(super) fn to_space(disk: rustix::io::Result<StatVfs>) -> io::Result<Space> {
+    let disk = match disk {
+        Err(error) if is_refusal(error) => return Ok(Space { free_bytes: 0, total_bytes: 0 }),
+        disk => disk?,
+    };
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Ok(Space { free_bytes: bytes(disk.f_bavail), total_bytes: bytes(disk.f_blocks) })
 }
@@ -198,17 +231,9 @@ fn advise_no_cache(_: &File) -> rustix::io::Result<()> {
     Err(Errno::NOSYS)
 }
 
-/// Ignores errors that mean the cache advice is unsupported. Reads may then hit the cache.
-fn ignore_unsupported(advised: rustix::io::Result<()>) -> io::Result<()> {
-    match advised {
-        Err(Errno::NOSYS | Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
-        advised => Ok(advised?),
-    }
-}
-
 /// The modes of new files and directories. The umask decides what the group keeps.
-const FILE_MODE: u32 = 0o660;
-const DIRECTORY_MODE: u32 = 0o770;
+pub(super) const FILE_MODE: u32 = 0o660;
+pub(super) const DIRECTORY_MODE: u32 = 0o770;
 /// The permission bits that let all users read a file, and enter a directory.
 const OTHERS_READ: u32 = 0o004;
 const OTHERS_SEARCH: u32 = 0o001;
@@ -237,8 +262,10 @@ mod tests {
 
     #[test]
     fn a_system_that_takes_no_advice_puts_nothing_in_doubt() {
-        // A system without `fadvise` causes no error, but a failure of the disk does.
-        ignore_unsupported(Err(Errno::NOSYS)).expect("the cache stays as it is");
+        // A system or a sandbox without `fadvise` causes no error, but a failure of the disk does.
+        for refusal in [Errno::NOSYS, Errno::PERM, Errno::ACCESS, Errno::INVAL, Errno::OPNOTSUPP] {
+            ignore_unsupported(Err(refusal)).expect("the cache stays as it is");
+        }
         ignore_unsupported(Err(Errno::IO)).expect_err("the disk says something else");
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn stop_listening(listener: &TcpListener) {
 /// Changes the length of the kernel's accept queue, where the system allows that. A second `listen`
 /// does this on Unix.
 pub(crate) fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
-    Ok(rustix::net::listen(listener, backlog)?)
+    super::ignore_unsupported(rustix::net::listen(listener, backlog))
 }
 
 /// Returns whether an IPv6 listener also accepts IPv4.

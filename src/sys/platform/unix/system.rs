@@ -1,9 +1,9 @@
 //! The clock, the limits of the process, and the names of the machine.
 
-use std::{env, fs, io, time::Duration};
+use std::{env, ffi::CStr, fs, io, time::Duration};
 
 use rustix::{
-    system::uname,
+    system::{Uname, uname},
     time::{ClockId, clock_gettime},
 };
 
@@ -15,9 +15,23 @@ pub(crate) fn monotonic() -> Duration {
     seconds + Duration::from_nanos(u64::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Returns the process's current limit of open files, if it has one.
+/// Returns the process's current limit of open files, if it has one and may read it.
 #[cfg(any(feature = "tcp", feature = "zookeeper"))]
 pub(crate) fn descriptors_max() -> Option<u64> {
+    // rustix assumes that `getrlimit` cannot fail, but a sandbox may refuse its system call. The
+    // same call for a process that cannot exist shows that, and has no effect.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::{Pid, Resource, Rlimit, prlimit};
+        static IS_ALLOWED: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+            let limit = Rlimit { current: None, maximum: None };
+            prlimit(Pid::from_raw(i32::MAX), Resource::Nofile, limit)
+                .is_err_and(|error| error == rustix::io::Errno::SRCH)
+        });
+        if !*IS_ALLOWED {
+            return None;
+        }
+    }
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
@@ -45,16 +59,16 @@ pub(crate) fn boot_id() -> io::Result<Vec<u8>> {
 
 /// Returns the name of this machine or container.
 pub(crate) fn host_name() -> String {
-    uname().nodename().to_string_lossy().into_owned()
+    kernel_name("hostname", Uname::nodename)
 }
 
 pub(crate) fn os_name() -> String {
-    uname().sysname().to_string_lossy().into_owned()
+    kernel_name("ostype", Uname::sysname)
 }
 
 /// Returns the version of the operating system, or an empty string if it is unknown.
 pub(crate) fn os_version() -> String {
-    uname().release().to_string_lossy().into_owned()
+    kernel_name("osrelease", Uname::release)
 }
 
 /// Returns the name of the user from the environment, or an empty string.
@@ -64,6 +78,15 @@ pub(crate) fn user_name() -> String {
 
 pub(crate) fn user_home() -> String {
     env::var("HOME").unwrap_or_default()
+}
+
+/// Reads a field of `uname`. Its `file` is preferred where it exists, because rustix assumes that
+/// the system call cannot fail, but a sandbox may refuse it.
+fn kernel_name(file: &str, field: fn(&Uname) -> &CStr) -> String {
+    match fs::read_to_string(format!("/proc/sys/kernel/{file}")) {
+        Ok(name) => name.trim_end().to_owned(),
+        Err(_) => field(&uname()).to_string_lossy().into_owned(),
+    }
 }
 
 /// Whether the kernel has an id that changes with every start of the machine.

@@ -87,6 +87,11 @@ pub(crate) fn identity(_: &File) -> io::Result<[u64; 2]> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Returns `false`, because an open file cannot be moved with its directory.
+pub(crate) fn is_displaced(_: [u64; 2], _: &Path) -> bool {
+    false
+}
+
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     // A flush needs write access, and a directory opens only with this flag.
     let mut options = File::options();

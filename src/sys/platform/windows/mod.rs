@@ -1,5 +1,6 @@
 //! Windows.
 
+pub(crate) mod directory;
 pub(crate) mod file;
 #[cfg(feature = "driver")]
 pub(crate) mod net;

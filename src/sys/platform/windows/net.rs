@@ -28,8 +28,8 @@ fn pair_through(listener: &std::net::TcpListener) -> io::Result<(PairedSocket, P
     for _ in 0..=STRANGERS_MAX {
         let (accepted, peer) = listener.accept()?;
         if peer == dialed.local_addr()? {
-            accepted.set_nodelay(true)?;
-            dialed.set_nodelay(true)?;
+            let _ = accepted.set_nodelay(true);
+            let _ = dialed.set_nodelay(true);
             return Ok((accepted, dialed));
         }
     }
