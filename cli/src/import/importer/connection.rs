@@ -39,7 +39,8 @@ impl Connection {
 
     fn open_at(address: SocketAddr, auth: Option<(&str, &str)>) -> io::Result<Self> {
         let mut socket = TcpStream::connect_timeout(&address, SESSION_TIMEOUT)?;
-        socket.set_nodelay(true)?;
+        // Without this option, the import is only slower.
+        let _ = socket.set_nodelay(true);
         socket.set_read_timeout(Some(SESSION_TIMEOUT))?;
         socket.set_write_timeout(Some(SESSION_TIMEOUT))?;
         // The session id 0 and a password of zeros ask for a new session.

@@ -10,8 +10,9 @@ use std::{
 /// The address `[::]` includes IPv4, unless the system is configured otherwise.
 pub(crate) fn bind(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
-    // The standard library has no option for the backlog, but listening again changes it.
-    rustix::net::listen(&listener, backlog)?;
+    // The standard library has no option for the backlog, but listening again changes it. After a
+    // failure, the socket keeps its default.
+    let _ = rustix::net::listen(&listener, backlog);
     Ok(listener)
 }
 

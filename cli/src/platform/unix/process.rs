@@ -6,6 +6,7 @@ use std::{
     thread,
 };
 
+use quorate::internal::descriptors_max;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ},
@@ -32,13 +33,17 @@ pub(crate) fn handle_signals(stop: &Arc<AtomicBool>, on_reload: fn()) -> io::Res
 
 /// Returns the limit of open files.
 pub(crate) fn file_limit() -> usize {
-    let limit = getrlimit(Resource::Nofile).current;
+    let limit = descriptors_max();
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// Raises the soft limit of open files to the hard one. The soft limit is low by default only for
 /// programs that use `select`, which this one does not.
 pub(crate) fn raise_file_limit() {
+    // There is no limit, or a sandbox would refuse `getrlimit`.
+    if descriptors_max().is_none() {
+        return;
+    }
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
     if set(maximum).is_err() && current.is_some_and(|current| current < OPEN_MAX) {
@@ -47,7 +52,7 @@ pub(crate) fn raise_file_limit() {
 }
 
 pub(crate) fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    quorate::internal::host_name()
 }
 
 /// The soft limit to fall back to. On macOS, the hard limit is usually infinite, but this is the
