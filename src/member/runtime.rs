@@ -115,6 +115,8 @@ impl Runtime {
             }
             let now = self.clock.now().mono;
             if now >= next_request_check {
+                // A request in a directory that has replaced this instance's is meant for another.
+                self.instance.dir.fs.check_pinned()?;
                 next_request_check = now + self.check_founding_request(now);
             }
             self.turn()?;

@@ -62,7 +62,7 @@ pub(crate) struct Instance {
     pub(super) logger: Logger,
     /// A client with the rights of a superuser, for calls to the current node.
     pub(super) client: Client,
-    dir: DataDir,
+    pub(super) dir: DataDir,
     configure: Configure,
     make_host: MakeHost,
     stores: Stores,

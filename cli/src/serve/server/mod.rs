@@ -93,6 +93,7 @@ impl Server<'_> {
         let Self { options, stop, ref logger, .. } = *self;
         let listener_options = options.listener(logger)?;
         let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
+        let is_moved = store::watch_for_move(options.data()?)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
         // A raised limit on the size of znodes should already apply to the first clients.
@@ -114,7 +115,7 @@ impl Server<'_> {
         };
         announce(&listener);
         process::check_file_limit(listener_options.connections_max);
-        let must_reopen = self.serve(&mut member, &listener, &mut limits);
+        let must_reopen = self.serve(&mut member, &listener, &mut limits, is_moved);
         (self.observe)(None);
         listener.stop();
         // `stop` returns a reason only if the member has ended by itself. The supervisor then fails
@@ -131,6 +132,7 @@ impl Server<'_> {
         member: &mut Member,
         listener: &Listener,
         limits: &mut LimitUpdater<'_>,
+        is_moved: impl Fn() -> bool,
     ) -> bool {
         let client = member.driver.client().clone();
         // `unimported` is set if the member waits because a bootstrap would hide ZooKeeper's data.
@@ -148,6 +150,11 @@ impl Server<'_> {
             let Some(response) = request.wait_timeout(INTERVAL) else { continue };
             pending = None;
             let Ok(status) = response else { continue };
+            // The member is about to stop. Until then, it must not take a request from a directory
+            // that has replaced its own, or reopen the store there.
+            if is_moved() {
+                continue;
+            }
             let recorded = listener.servers();
             (self.observe)(Some(Observation {
                 status: &status,

@@ -4,7 +4,7 @@ use std::{fs, path::Path, sync::Arc};
 
 use quorate::{
     ClusterId, NodeId,
-    internal::{OsFs, is_store_file},
+    internal::{Fs as _, OsFs, is_store_file},
     wal::WalError,
 };
 
@@ -29,6 +29,12 @@ pub(crate) fn open(dir: &mut StoreDir, id: NodeId) -> Result<OpenStore, Failure>
         .into(),
         error => error.into(),
     })
+}
+
+/// Returns a function that says whether the directory that is now at `path` has left it.
+pub(super) fn watch_for_move(path: &Path) -> Result<impl Fn() -> bool + use<>, Failure> {
+    let pinned = OsFs.pin(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(move || pinned.as_ref().is_some_and(|pinned| pinned.check_pinned().is_err()))
 }
 
 /// Returns `true` if `dir` contains files of a store.
