@@ -190,8 +190,7 @@ pub(crate) fn member_id(text: &str) -> Result<NodeId, String> {
 
 /// Parses a duration such as `30s`, `1.5 min` or `1h30m`. The default unit is seconds.
 pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
-    let ms = crate::serve::server::values::milliseconds(text, 1_000.0);
-    ms.and_then(|ms| std::time::Duration::try_from_secs_f64(ms / 1_000.0).ok())
+    crate::serve::server::values::exact_duration(text, std::time::Duration::from_secs(1))
         .ok_or_else(|| "must be a duration such as `30s`, `500ms`, `1h30m` or `2 days`".to_owned())
 }
 

@@ -5,48 +5,74 @@ use std::{str::FromStr, time::Duration};
 
 /// Parses a duration such as `2000`, `2s`, `1.5 s` or `10 min`. The default unit is milliseconds.
 pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
-    let whole = milliseconds(text, 1.0).filter(|ms| ms.fract() == 0.0);
-    let duration = whole.map(|ms| Duration::from_millis(ms as u64));
+    let duration = exact_duration(text, Duration::from_millis(1));
+    let duration = duration.filter(|duration| duration.subsec_nanos() % 1_000_000 == 0);
     duration.ok_or_else(|| {
         format!("{option} takes whole milliseconds, or a duration such as `2s`, not `{text}`")
     })
 }
 
-/// Returns the milliseconds in a duration such as `1.5 s`, `1h30m` or `1 minute`. A number alone
-/// has a unit of `default_unit_ms`.
+/// Parses a duration such as `1.5 s`, `1h30m` or `1 minute`, to the nanosecond. A number alone has
+/// the unit `default_unit`. The milliseconds of the result fit into a `u64`.
 ///
 /// The libraries accept a mistyped duration: `humantime` takes `5M` for months and `1 5s` for 15 s,
 /// and `fundu` takes `1 5s` for 5.001 s.
-pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
-    let count = |text: &str| text.trim().parse::<f64>().ok().filter(|count| *count >= 0.0);
+pub(crate) fn exact_duration(text: &str, default_unit: Duration) -> Option<Duration> {
     let text = text.replace('_', "").to_lowercase();
     let mut rest = text.trim();
+    let mut nanos = 0;
     if !rest.contains(char::is_alphabetic) {
-        return Some(count(rest)? * default_unit_ms);
+        nanos = multiply(rest, default_unit.as_nanos())?;
+        rest = "";
     }
-    let mut total_ms = 0.0;
     while !rest.is_empty() {
         // Each iteration takes one number, and the letters after it as its unit.
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
         rest = tail.trim_start_matches(char::is_alphabetic);
         let unit_ms = match tail.strip_suffix(rest)? {
-            "ms" | "msec" | "millis" | "millisecond" | "milliseconds" => 1.0,
-            "s" | "sec" | "secs" | "second" | "seconds" => 1_000.0,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60_000.0,
-            "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000.0,
-            "d" | "day" | "days" => 86_400_000.0,
-            "w" | "week" | "weeks" => 604_800_000.0,
+            "ms" | "msec" | "msecs" | "millis" | "millisecond" | "milliseconds" => 1,
+            "s" | "sec" | "secs" | "second" | "seconds" => 1_000,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000,
+            "d" | "day" | "days" => 86_400_000,
+            "w" | "week" | "weeks" => 604_800_000,
             _ => return None,
         };
-        total_ms += count(number)? * unit_ms;
+        nanos = multiply(number, unit_ms * 1_000_000)?.checked_add(nanos)?;
     }
-    Some(total_ms)
+    let whole = Duration::from_millis(u64::try_from(nanos / 1_000_000).ok()?);
+    Some(whole + Duration::from_nanos((nanos % 1_000_000) as u64))
+}
+
+/// Multiplies a decimal number by `unit`, and rounds down. Floating point would make `1.1s` a
+/// little more than 1,100 ms.
+fn multiply(number: &str, unit: u128) -> Option<u128> {
+    let number = number.trim();
+    let number = number.strip_prefix('+').unwrap_or(number);
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if whole.is_empty() && fraction.is_empty() {
+        return None;
+    }
+    let times_unit = |digit: char| Some(u128::from(digit.to_digit(10)?) * unit);
+    let mut part = 0;
+    for digit in fraction.chars().rev() {
+        part = (part + times_unit(digit)?) / 10;
+    }
+    let mut product = 0_u128;
+    for digit in whole.chars() {
+        product = product.checked_mul(10)?.checked_add(times_unit(digit)?)?;
+    }
+    product.checked_add(part)
 }
 
 /// Parses a size such as `4194304`, `4M` or `4 MiB`. The default unit is bytes.
 pub(crate) fn size(option: &str, text: &str) -> Result<usize, String> {
-    let number = text.trim().trim_start_matches('+').to_lowercase().replace("bytes", "b");
-    let size = parse_size::Config::new().with_binary().parse_size(number).ok();
+    let number = text.trim().trim_start_matches('+').to_lowercase();
+    let number = number.replace("bytes", "b").replace("byte", "b");
+    // The library ignores spaces, and would take `1 5M` for 15M.
+    let is_split = number.split(' ').skip(1).any(|word| word.contains(char::is_numeric));
+    let config = parse_size::Config::new().with_binary();
+    let size = if is_split { None } else { config.parse_size(number).ok() };
     let size = size.and_then(|size| usize::try_from(size).ok());
     size.filter(|size| *size > 0)
         .ok_or_else(|| format!("{option} must be a positive size such as `4M`, not `{text}`"))
@@ -120,6 +146,74 @@ mod tests {
                 "{refused}"
             );
         }
+    }
+
+    /// Each case is a sum of up to three terms, whose exact value is computed with integers.
+    #[test]
+    fn every_duration_of_the_grammar_is_read_exactly() {
+        let units = [
+            (["ms", "millis", "milliseconds"], 1),
+            (["s", "sec", "Seconds"], 1_000),
+            (["m", "min", "minute"], 60_000),
+            (["h", "hr", "HOURS"], 3_600_000),
+            (["d", "day", "days"], 86_400_000),
+            (["w", "week", "weeks"], 604_800_000),
+        ];
+        let mut draw = generator();
+        for _ in 0..20_000 {
+            let mut text = String::new();
+            let mut micros = 0;
+            for _ in 0..=draw(3) {
+                let (names, unit_ms) = units[draw(6) as usize];
+                let thousandths = draw(1_000_000);
+                text += &term(thousandths, names[draw(3) as usize], &mut draw);
+                text += ["", " "][draw(2) as usize];
+                micros += thousandths * unit_ms;
+            }
+            let expected = Duration::from_micros(micros);
+            assert_eq!(crate::cluster::time(&text), Ok(expected), "{text}");
+            let whole = if micros % 1_000 == 0 { Some(expected) } else { None };
+            assert_eq!(duration("--a", &text).ok(), whole, "{text}");
+        }
+        assert!(duration("--a", "99999999999999999999").is_err(), "it must not be shortened");
+    }
+
+    #[test]
+    fn every_size_of_the_grammar_is_read_to_the_nearest_byte() {
+        let units = [
+            (["", "B", "byte", "Bytes"], 0),
+            (["k", "K", "kB", "KiB"], 10),
+            (["m", "M", "MB", "MiB"], 20),
+            (["g", "G", "gb", "GiB"], 30),
+        ];
+        let mut draw = generator();
+        for _ in 0..20_000 {
+            let (names, shift) = units[draw(4) as usize];
+            let thousandths = 1_000 + draw(1_000_000);
+            let text = term(thousandths, names[draw(4) as usize], &mut draw);
+            let expected = usize::try_from(((thousandths << shift) + 500) / 1_000).ok();
+            assert_eq!(size("--a", &text).ok(), expected, "{text}");
+        }
+        assert!(size("--a", "1 5M").is_err(), "it must not be read as 15M");
+    }
+
+    /// Returns a repeatable source of numbers below its argument.
+    fn generator() -> impl FnMut(u64) -> u64 {
+        let mut state = 1_u64;
+        move |end| {
+            // These are the constants of Knuth's linear congruential generator.
+            state = state.wrapping_mul(6_364_136_223_846_793_005);
+            state = state.wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) % end
+        }
+    }
+
+    /// Writes a number and its unit, in one of their spellings.
+    fn term(thousandths: u64, unit: &str, draw: &mut impl FnMut(u64) -> u64) -> String {
+        let number = format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000);
+        let short = number.trim_end_matches('0').trim_end_matches('.');
+        let number = [number.as_str(), short][draw(2) as usize];
+        format!("{number}{}{unit}", ["", " "][draw(2) as usize])
     }
 
     #[test]
