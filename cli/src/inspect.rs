@@ -126,7 +126,8 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
     let mut cluster = ClusterId::named("");
     let mut node = NodeId::new(1).expect("1 is a valid id");
     let files = read(dir)?;
-    let copy = Path::new("/store");
+    // The copy has the path of the original, so that errors name the real files.
+    let copy = &std::path::absolute(dir).map_err(|error| Failure::io(dir, error))?;
     loop {
         let fs = MemoryFs::new();
         fs.create_dir(copy).map_err(Failure::failed)?;

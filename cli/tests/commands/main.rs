@@ -296,7 +296,10 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         let name = path.file_name().expect("a file has a name");
         fs::write(Path::new(&damaged).join(name), content).expect("written");
     }
-    assert_eq!(server.run(&["inspect", &damaged]).status.code(), Some(1), "it is damaged");
+    let name = segment.0.file_name().expect("a file has a name");
+    let file = Path::new(&damaged).join(name);
+    let expected = format!("{} is corrupt", file.display());
+    processes::assert_exit(&server.run(&["inspect", &damaged]), 1, &expected);
 }
 
 /// Three servers with the same `--peers`, whose data directories are `1`, `2` and `3`.
