@@ -12,14 +12,15 @@ use std::{
     time::Duration,
 };
 
-/// Prints a message to standard error. A failure to write is ignored.
-pub(crate) fn note(message: impl fmt::Display) {
-    write(&STDERR, io::stderr(), plain(&format!("{message}\n")));
+/// Prints a message to standard error as one line, so that a quoted value cannot forge another. A
+/// failure to write is ignored.
+pub(crate) fn log(message: impl fmt::Display) {
+    log_lines(line(&message.to_string()));
 }
 
-/// Prints a message to standard error as one line, so that a quoted value cannot forge another.
-pub(crate) fn log(message: impl fmt::Display) {
-    note(line(&message.to_string()));
+/// Like [`log`], for a message whose line breaks are all the program's own.
+pub(crate) fn log_lines(message: impl fmt::Display) {
+    write(&STDERR, io::stderr(), plain(&format!("{message}\n")));
 }
 
 /// Prints `text` to standard output in one write. A failure to write is ignored.
@@ -34,10 +35,11 @@ pub(crate) fn detach() -> io::Result<()> {
     let _ = STDERR.set(Queue::spawn(io::stderr())?);
     // The default hook writes to standard error directly, and so could block.
     panic::set_hook(Box::new(|info| {
-        note(format_args!("thread '{}' {info}", thread::current().name().unwrap_or("unnamed")));
+        let thread = thread::current();
+        log_lines(format_args!("thread '{}' {info}", thread.name().unwrap_or("unnamed")));
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
-            note(backtrace);
+            log_lines(backtrace);
         }
     }));
     Ok(())

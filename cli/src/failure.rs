@@ -22,10 +22,9 @@ impl Failure {
         Self { code: USAGE, why: why.to_string() }
     }
 
-    /// Creates the error for an invalid file of options or credentials. `why` may quote from the
-    /// file, so its control characters and line breaks are escaped.
+    /// Creates the error for an invalid file of options or credentials.
     pub(crate) fn in_file(path: &Path, why: impl fmt::Display) -> Self {
-        Self::usage(crate::print::line(&format!("{}: {why}", path.display())))
+        Self::usage(format!("{}: {why}", path.display()))
     }
 
     /// Creates the error for a failed operation on a file.
@@ -121,8 +120,8 @@ impl From<Error> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The message may contain untrusted text, which `plain` makes safe for a terminal.
-        f.write_str(&crate::print::plain(&self.why))
+        // Untrusted text in the message must neither control a terminal nor start a line.
+        f.write_str(&crate::print::line(&self.why))
     }
 }
 

@@ -28,6 +28,7 @@ mod inspect;
 mod jobs;
 mod member_names;
 mod members;
+mod options_file;
 mod pipeline;
 mod platform;
 mod print;
@@ -47,7 +48,7 @@ mod watch;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
 
 use cluster::Cluster;
 use failure::Failure;
@@ -105,9 +106,10 @@ fn parse() -> Result<Arguments, Failure> {
     // The file's values become defaults, and the arguments are parsed again. clap thus applies the
     // precedence, and checks these values like any others.
     let mut command = parser();
-    for (name, value) in properties::read(file)? {
+    for (name, value) in options_file::read(file)? {
         let known = command.get_arguments().any(|argument| argument.get_long() == Some(&name));
         if !known || name == "config" {
+            let name = properties::name_to_show(&name, &value);
             return Err(Failure::in_file(file, format!("unknown option `{name}`")));
         }
         properties::check(&name, &value).map_err(|why| Failure::in_file(file, why))?;
@@ -135,8 +137,19 @@ fn exit_with(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
-    // The error quotes the invalid value with its control characters, which `note` escapes.
-    print::note(error.render().to_string().trim_end());
+    // clap's layout has several lines, from which a line break in a quoted argument cannot be told.
+    // An error of this program's own parsers has no context, and only one line.
+    let quotes_line_break = error.context().any(|(_, value)| match value {
+        clap::error::ContextValue::String(text) => text.contains('\n'),
+        _ => false,
+    });
+    let is_own = error.kind() == ErrorKind::ValueValidation && error.context().next().is_none();
+    let text = error.render().to_string();
+    if quotes_line_break || is_own {
+        console::log(text.trim_end());
+    } else {
+        console::log_lines(text.trim_end());
+    }
     // If the invalid value is an empty variable, clap names only the corresponding flag, which the
     // user has not typed.
     for name in environment::wrongly_empty() {

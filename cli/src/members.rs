@@ -165,11 +165,8 @@ impl SetVoters {
         let describe = || "waiting for the votes to move".to_owned();
         progress::report(describe, || client.set_voters(&self.addresses, self.wait).wait())
             .map_err(|error| Failure::of_superuser("a membership change", error))?;
-        print::note(format_args!(
-            "the voters are {}\ngive the instances this list as their founders, for their next \
-             start",
-            self.addresses.join(", ")
-        ));
+        print::note(format_args!("the voters are {}", self.addresses.join(", ")));
+        print::note("give the instances this list as their founders, for their next start");
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use base64::prelude::*;
 use quorate::tree::{Lifetime, Stat};
 use serde_json::{Value, json};
 
-pub(crate) use crate::console::{line, note, plain};
+pub(crate) use crate::console::{line, log as note, plain};
 use crate::{console::is_unsafe, failure::Failure};
 
 /// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.

@@ -1,4 +1,4 @@
-//! Reads files in the syntax of Java properties: `zoo.cfg`, and the option file of the commands.
+//! Reads files in the syntax of Java properties, such as `zoo.cfg`.
 
 use std::{borrow::Cow, path::Path};
 
@@ -81,7 +81,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Returns `name`, unless the line looks like a secret, which a message about an unknown name would
 /// show. The padding of Base64 is parsed as a separator and a value.
-fn name_to_show<'a>(name: &'a str, value: &str) -> &'a str {
+pub(crate) fn name_to_show<'a>(name: &'a str, value: &str) -> &'a str {
     let is_one_word = value.trim_matches('=').is_empty() && !name.contains(['.', '-']);
     let is_random = name.len() >= 16 && name.contains(|letter: char| letter.is_ascii_digit());
     if is_one_word && is_random { "(not shown: it looks like a secret)" } else { name }

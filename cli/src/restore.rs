@@ -74,12 +74,13 @@ impl Restore {
         self.hand_over(&staging.path);
         staging.commit().map_err(in_data_dir)?;
         print::note(format_args!(
-            "{} is the first member of the new cluster `{}`, with id {id}\n\
-             start the other members with empty data directories, and do not restore the backup \
-             there: the cluster accepts writes once a majority of its voters has joined",
-            self.data.display(),
-            print::line(&name)
+            "{} is the first member of the new cluster `{name}`, with id {id}",
+            self.data.display()
         ));
+        print::note(
+            "start the other members with empty data directories, and do not restore the backup \
+             there: the cluster accepts writes once a majority of its voters has joined",
+        );
         Ok(())
     }
 

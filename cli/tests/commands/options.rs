@@ -95,3 +95,39 @@ fn a_secret_that_is_passed_in_place_of_its_file_is_not_printed() {
         assert!(!text.is_empty() && !text.contains(SECRET), "{arguments:?}: {text}");
     }
 }
+
+#[test]
+fn the_options_file_rejects_a_line_that_it_could_misread() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for line in [
+        r"user = CORP\ann",
+        r"user = CORP\tom",
+        "user = ann  # on call",
+        "user = 'ann'",
+        "user = \"ann\" # or \"bob\"",
+        "user = ann\\\ncluster = a",
+        "json = no",
+    ] {
+        std::fs::write(&file, format!("json = yes\n{line}\n")).unwrap();
+        let output =
+            quorate().arg("--config").arg(file.path()).args(["completions", "bash"]).output();
+        assert_exit(&output.unwrap(), 2, "line 2");
+    }
+}
+
+#[test]
+fn an_argument_cannot_start_a_line_of_a_message() {
+    const FORGED: &str = "/missing\nforged";
+    for arguments in [
+        &["get", FORGED][..],
+        &["get", "/a", "--missing\nforged"],
+        &["load", FORGED],
+        &["init", "--data", FORGED],
+        &["health", "--timeout", FORGED],
+        &["serve", "--id", FORGED],
+    ] {
+        let output = quorate().env("QUORATE_CONNECT", "127.0.0.1:1").args(arguments).output();
+        let text = String::from_utf8(output.unwrap().stderr).unwrap();
+        assert!(text.contains("\\nforged") && !text.contains("\nforged"), "{arguments:?}: {text}");
+    }
+}
