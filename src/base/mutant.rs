@@ -107,6 +107,7 @@ mutants! {
     MajorityUnchecked, "majority-unchecked", "membership", "a change may lose the quorum";
     LaggingCounted, "lagging-counted", "membership", "lagging voters count towards a quorum";
     RestoredServesAlone, "restored-serves-alone", "membership", "a restored store awaits no voters";
+    SoleFounderServesOn, "sole-founder-serves-on", "identity", "a founder serves a second cluster";
     ServerVotesTwice, "server-votes-twice", "identity", "a server votes under two ids";
     // The state machine.
     EntryAppliedTwice, "entry-applied-twice", "run-loop", "the post-snapshot entry is reapplied";

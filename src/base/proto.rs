@@ -1768,6 +1768,9 @@ pub struct IntroductionRecord {
     /// Since release 0.10. Whether the sender has been asked to found the cluster.
     #[prost(bool, tag = "26")]
     pub asks_to_found: bool,
+    /// Since release 0.11. The Unix time in ms at which the sender became a member, or 0.
+    #[prost(uint64, tag = "27")]
+    pub member_since_ms: u64,
 }
 /// The part of an introduction that concerns the sender's anchor.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -81,6 +81,9 @@ pub(super) struct Introduction {
     pub(super) vacancy: Option<String>,
     /// Whether the sender has been asked to found the cluster.
     pub(super) asks_to_found: bool,
+    /// The time at which the sender became a member, in ms since the Unix epoch. It tells which of
+    /// two clusters is older. Release 0.10 does not send it.
+    pub(super) member_since_ms: Option<u64>,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
 }
@@ -146,6 +149,20 @@ impl Introduction {
         self.peers.iter().any(|peer| peer.is_member && Some(peer.id) == id)
     }
 
+    /// Returns whether this is a request from a cluster that misses a member at `address`.
+    pub(super) fn misses_member_at(&self, address: &String) -> bool {
+        // A response may come from a cluster that has never tried to reach this instance.
+        let Some(vacancy) = &self.vacancy else { return false };
+        if !vacancy.is_empty() {
+            return vacancy == address;
+        }
+        // No vacancy is named for the address of a learner, or while the sender is still connected
+        // to a removed id at that address, such as the one under which a founder bootstraps.
+        self.peers
+            .iter()
+            .any(|peer| peer.is_member && peer.is_unreachable && peer.location.name() == address)
+    }
+
     /// Returns whether the sender's cluster was restored or rescued from `lineage`.
     pub(super) fn descends_from(&self, lineage: Lineage) -> bool {
         self.predecessors.contains(&lineage) || self.succeeded.contains(&lineage)
@@ -207,6 +224,7 @@ impl Introduction {
             original: self.original.clone().unwrap_or_default(),
             vacancy: self.vacancy.clone(),
             asks_to_found: self.asks_to_found,
+            member_since_ms: self.member_since_ms.unwrap_or(0),
             anchored: self.anchored.as_ref().map(Anchored::to_proto),
         };
         proto.encode_to_vec()
@@ -260,6 +278,7 @@ impl Introduction {
             original: Some(proto.original).filter(|address| !address.is_empty()),
             vacancy: proto.vacancy,
             asks_to_found: proto.asks_to_found,
+            member_since_ms: Some(proto.member_since_ms).filter(|time| *time != 0),
             anchored: proto.anchored.map(Anchored::from_proto),
         })
     }
@@ -398,6 +417,7 @@ mod tests {
             original: Some("d:1".into()),
             vacancy: Some(String::new()),
             asks_to_found: true,
+            member_since_ms: Some(8),
             anchored: Some(Anchored {
                 machine: Some(0),
                 leader: Some(id),

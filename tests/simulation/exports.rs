@@ -5,7 +5,7 @@ pub use crate::sim::{
         run_anchor_swarm, run_anchored, run_outages, run_recovery, run_stops, run_tie_breaks,
     },
     deployments::run_deployment,
-    instances::{InstancesReport, run_instances},
+    instances::{InstancesReport, run_instances, run_second_cluster},
     numbered::run_numbered,
     swarm::*,
 };

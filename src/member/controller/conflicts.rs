@@ -2,14 +2,19 @@
 //!
 //! Each turn starts a new [`TurnReport`] from the latest introductions. Its warnings are for the
 //! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
-//! (docs/design/identity.md, "Configured peers").
+//! (docs/design/identity.md, "Configured peers"). So does the age of a cluster that misses a member
+//! at a sole founder's address (docs/design/identity.md, "Two clusters with one name").
 
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{Controller, TurnReport};
 use crate::{
-    base::collections::{self, CollectOrdered},
+    base::{
+        collections::{self, CollectOrdered},
+        mutant::Mutant,
+    },
     core::node::{Conflict, Status, bootstrap_check::BootstrapWait},
+    driver::probes::stopping,
     member::{
         discovery::list,
         introduction::{InstanceStage, Introduction},
@@ -102,6 +107,36 @@ impl Controller {
             report.for_node.conflict =
                 Some(Conflict { address: address.clone(), lineage: peer.lineage });
         }
+
+        if !self.is_rival(peer, status) {
+            return;
+        }
+        if let Some(since_ms) = peer.member_since_ms {
+            let earliest = report.for_node.rival_since_ms.get_or_insert(since_ms);
+            *earliest = since_ms.min(*earliest);
+        } else if peer.is_serving {
+            // Without the peer's age, either cluster may be the second one. This one therefore
+            // keeps its store, and only refuses clients while the other serves.
+            report.for_node.conflict =
+                Some(Conflict { address: address.clone(), lineage: peer.lineage });
+        }
+    }
+
+    /// Returns whether this instance is a sole founder, and `peer` belongs to a cluster that it may
+    /// have grown into before it lost its disk.
+    fn is_rival(&self, peer: &Introduction, status: &Status) -> bool {
+        let founders = &self.settings.founders;
+        let Some(address) = founders.first() else { return false };
+        // Until a restarted node leads, its log may still add voters.
+        let is_alone = founders.len() == 1 && self.leads() && stopping::voters(status).count() == 1;
+        // A restore or a rescue is an operator's decision, whichever of the two it has started.
+        let is_first_of_line = status.predecessors.is_empty() && !self.is_predecessor(peer, status);
+        is_alone
+            && is_first_of_line
+            && !peer.descends_from(status.lineage)
+            && peer.misses_member_at(address)
+            && self.peers.includes_itself(address)
+            && !Mutant::SoleFounderServesOn.active()
     }
 
     /// Returns whether `peer` is a member of another cluster than this instance.

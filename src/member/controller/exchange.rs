@@ -252,6 +252,7 @@ impl Controller {
             original: None,
             vacancy: None,
             asks_to_found: self.asks_to_found,
+            member_since_ms: status.map(|status| status.member_since_ms).filter(|time| *time != 0),
             anchored: self.anchored_introduction(),
         }
     }

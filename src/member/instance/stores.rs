@@ -228,10 +228,10 @@ impl Instance {
             // Another survivor has rescued the cluster, or the node has bootstrapped the wrong
             // cluster, or has asked to join it.
             Ended::Succeeded => self.rejoin(&ended.to_string(), DataDir::set_aside, now)?,
-            // The peers know this id with another store. The local store is safe to give up only if
-            // it has begun empty. One with data is left to an operator: it may belong to a second
-            // cluster, and have writes that exist nowhere else.
-            Ended::Wiped { .. } if self.stores.started_empty => {
+            // The peers know this id or this address with another store. The local store is given
+            // up only if it has begun empty. One with data is left to an operator: it may belong to
+            // a second cluster, and have writes that exist nowhere else.
+            Ended::Wiped { .. } | Ended::SecondCluster if self.stores.started_empty => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside, now)?
             }
             _ => self.await_repair(ended.into(), now)?,

@@ -5,7 +5,7 @@
 //! then the temporary learners that come and go. `run.rs` has the random runs and the basic faults.
 //! `scenarios.rs`, `operator.rs`, `returns.rs`, `stops.rs` and `voters.rs` have the scenarios,
 //! during which `checks.rs` and `progress.rs` check every step. `deployments.rs` and
-//! `neighbors.rs` enumerate small deployments instead.
+//! `neighbors.rs` enumerate small deployments instead, and `second_cluster.rs` is a run of its own.
 
 #[cfg(test)]
 mod at_rest;
@@ -18,6 +18,7 @@ mod recipes;
 mod returns;
 mod run;
 mod scenarios;
+mod second_cluster;
 mod stops;
 #[cfg(test)]
 mod tests;
@@ -25,11 +26,14 @@ mod voters;
 
 use std::{collections::BTreeSet, time::Duration};
 
-pub use self::run::{InstancesReport, run_instances};
 use self::{
     checks::Checks,
     progress::Progress,
     recipes::{Applications, Recipes},
+};
+pub use self::{
+    run::{InstancesReport, run_instances},
+    second_cluster::run_second_cluster,
 };
 use crate::{
     base::id::NodeId,

@@ -9,6 +9,8 @@
 
 mod life_cycle;
 mod neighbors;
+#[cfg(test)]
+mod second_cluster;
 mod transport;
 
 use std::{

@@ -8,7 +8,7 @@ use quorate::{
         simulation::{
             MachineKind, Swarm, run_anchor_swarm, run_anchored, run_deployment, run_idle,
             run_instances, run_numbered, run_offender, run_outages, run_recovery, run_schedules,
-            run_stops, run_tie_breaks,
+            run_second_cluster, run_stops, run_tie_breaks,
         },
     },
     sim::{Cluster, FaultKind, Faults, Plan, Violation},
@@ -56,6 +56,7 @@ pub(super) enum Directed {
     DelayedOpen,
     RepeatedMessages,
     LongLoad,
+    SecondCluster,
 }
 
 /// The faults and conditions of the swarm. A rare mutant needs its own.
@@ -97,6 +98,7 @@ impl Scenario {
             Mutant::TransferNotResumed => return Self::Directed(Directed::InterruptedTransfer),
             Mutant::PutKeepsContainer => return Self::Directed(Directed::WrittenContainer),
             Mutant::AnsweredBeforeWatch => return Self::Directed(Directed::MissedEvent),
+            Mutant::SoleFounderServesOn => return Self::Directed(Directed::SecondCluster),
             Mutant::CutTailWaits => return Self::Idle,
             Mutant::LoadOutlastsHistory | Mutant::BehindUnreported => {
                 return Self::Directed(Directed::LongLoad);
@@ -198,6 +200,7 @@ impl Directed {
                 member_scenarios::interrupt_snapshot_transfer(seed).map_err(describe)
             }
             Self::WrittenContainer => member_scenarios::put_into_container(seed).map_err(describe),
+            Self::SecondCluster => run_second_cluster(seed),
             Self::MissedEvent => remote_scenarios::read_after_missed_event(seed),
             Self::LongLoad => remote_scenarios::load_beside_writes(seed),
             Self::DelayedOpen => remote_scenarios::delay_first_open(seed),

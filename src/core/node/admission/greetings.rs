@@ -10,7 +10,7 @@ use crate::{
     base::id::{Incarnation, NodeId},
     core::{
         node::StepError,
-        wire::{Body, Hello, Pin},
+        wire::{Body, Hello, PeerProbe, Pin},
     },
 };
 
@@ -85,6 +85,32 @@ impl Admission {
         answers: Option<u64>,
         out: &mut Vec<Action>,
     ) {
+        out.push(Action::Send(to, Body::Hello(self.hello_for(cx, to, reply, answers))));
+    }
+
+    /// Greets a process of another cluster that has answered for the server of a missing member,
+    /// but under another id.
+    ///
+    /// That server may have lost its disk, and founded a second cluster under its first id. It gets
+    /// the `Hello` that is meant for the missing member, and so stops if its cluster is younger.
+    pub(super) fn greet_in_place_of_member(
+        &self,
+        cx: &Context<'_>,
+        from: NodeId,
+        probe: PeerProbe,
+        out: &mut Vec<Action>,
+    ) {
+        if !probe.is_response || !cx.is_outsider(from) || !cx.is_unrelated(probe.lineage) {
+            return;
+        }
+        for &member in cx.membership.members.keys() {
+            if cx.is_same_server(member, from) && is_missing(cx, member) {
+                out.push(Action::Send(from, Body::Hello(self.hello_for(cx, member, false, None))));
+            }
+        }
+    }
+
+    fn hello_for(&self, cx: &Context<'_>, to: NodeId, reply: bool, answers: Option<u64>) -> Hello {
         let receiver = cx.membership.store(to);
         // The process at the address of a missing member may have lost its disk and founded a
         // second cluster. The time since which the sender has been a member tells that process
@@ -94,7 +120,7 @@ impl Admission {
         } else {
             0
         };
-        let hello = Hello {
+        Hello {
             receiver,
             release: cx.config.release,
             disk_full: cx.is_disk_full,
@@ -103,8 +129,7 @@ impl Admission {
             agrees: self.identity.agrees(to),
             answers,
             ..self.identity.greeting(reply)
-        };
-        out.push(Action::Send(to, Body::Hello(hello)));
+        }
     }
 
     /// Sends periodic `Hello` messages.

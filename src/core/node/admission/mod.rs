@@ -256,7 +256,6 @@ impl Admission {
     }
 
     /// Returns the Unix time at which the store joined its cluster, or 0 if it is unknown.
-    #[cfg(test)]
     pub(super) fn member_since_ms(&self) -> u64 {
         self.identity.member_since_ms()
     }

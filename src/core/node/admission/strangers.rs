@@ -183,8 +183,26 @@ impl Admission {
     /// server has since lost its store again, and has founded a second cluster under that id.
     pub(super) fn mark_if_second_cluster(&mut self, cx: &Context<'_>, ended: &Ended) {
         let is_removed = matches!(ended, Ended::Removed { .. });
-        if is_removed && cx.addressing.is_numbered() && self.is_sole_founder_and_voter(cx) {
+        let has_number = cx.config.id_modulus.is_some();
+        if is_removed && has_number && self.is_sole_founder_and_voter(cx) {
             self.identity.set_second_cluster();
+        }
+    }
+
+    /// Stops a sole founder for good, if a cluster that expects a member at its address is older.
+    ///
+    /// That cluster knows the address under another member id, so its frames never get here. The
+    /// node's owner learns of it from a probe instead.
+    #[cfg(feature = "tcp")]
+    pub(in crate::core::node) fn yield_if_second_cluster(
+        &mut self,
+        cx: &Context<'_>,
+        rival_since_ms: u64,
+        out: &mut Vec<Action>,
+    ) {
+        if self.is_younger_sole_founder(cx, rival_since_ms) {
+            self.identity.set_second_cluster();
+            self.end(Ended::SecondCluster, out);
         }
     }
 
@@ -284,10 +302,7 @@ impl Admission {
     ) {
         let from = frame.from;
         let store = frame.incarnation.store;
-        // The sender's cluster is older if the sender became a member before this one did. A time
-        // of 0 is unknown.
-        let is_sender_older = (1..self.identity.member_since_ms()).contains(&hello.member_since_ms);
-        if self.is_sole_founder_and_voter(cx) && is_sender_older {
+        if self.is_younger_sole_founder(cx, hello.member_since_ms) {
             // A restored cluster is always younger than the survivors of the one that it replaces,
             // so its age alone is no reason to stop.
             let yields = !cx.ancestry.is_restored() || self.verify_rejecter(cx, from, store, out);
@@ -394,6 +409,13 @@ impl Admission {
             // A follower campaigns after at most two election timeouts.
             None => cx.tick - cx.leader_known_tick < cx.election_timeouts(2),
         }
+    }
+
+    /// Returns `true` if this is a sole founder and voter that became a member after a member of
+    /// another cluster did. A time of 0 is unknown.
+    fn is_younger_sole_founder(&self, cx: &Context<'_>, other_since_ms: u64) -> bool {
+        let is_younger = (1..self.identity.member_since_ms()).contains(&other_since_ms);
+        is_younger && self.is_sole_founder_and_voter(cx)
     }
 
     /// Returns `true` if this member has bootstrapped its cluster alone, and is its only voter.

@@ -177,6 +177,7 @@ impl Admission {
         self.note_promotion_plan(cx, from, probe);
         self.note_configured_peer(cx, from, probe, out);
         self.reject_if_removed(cx, from, sender, probe.lineage, out);
+        self.greet_in_place_of_member(cx, from, probe, out);
     }
 
     /// Stops the node if a peer's rejection applies to this boot, and the peer can be trusted.

@@ -127,6 +127,15 @@ impl Node {
         self.admission.set_conflict(conflict);
     }
 
+    /// Stops a sole founder that is younger than a member of another cluster, which the node's
+    /// owner has found to expect a member at this address.
+    #[cfg(feature = "tcp")]
+    pub(super) fn yield_if_second_cluster(&mut self, rival_since_ms: u64) {
+        self.run_admission(|admission, cx, out| {
+            admission.yield_if_second_cluster(cx, rival_since_ms, out);
+        });
+    }
+
     /// Fails if this member must not serve clients because of a conflict.
     pub(in crate::core::node) fn check_no_conflict(&self) -> Result<(), SubmitError> {
         match self.conflict() {

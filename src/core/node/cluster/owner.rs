@@ -57,6 +57,9 @@ pub(crate) struct OwnerReport {
     /// A configured peer whose history is unrelated to this cluster's. While there is one and the
     /// node is the only voter, the node refuses clients.
     pub(crate) conflict: Option<Conflict>,
+    /// The earliest time at which a caller became a member of another cluster that misses a member
+    /// at this sole founder's address, in ms since the Unix epoch.
+    pub(crate) rival_since_ms: Option<u64>,
     /// Whether the node must not complete the bootstrap that it has begun.
     pub(crate) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
@@ -79,6 +82,7 @@ impl Node {
             warnings,
             explanation,
             conflict,
+            rival_since_ms,
             suspends_bootstrap,
             is_record_stale,
             recorded,
@@ -91,6 +95,9 @@ impl Node {
         }
         if conflict != previous.conflict {
             self.set_conflict(conflict);
+        }
+        if let Some(since_ms) = rival_since_ms {
+            self.yield_if_second_cluster(since_ms);
         }
         if suspends_bootstrap != previous.suspends_bootstrap {
             self.suspend_bootstrap(suspends_bootstrap);

@@ -125,6 +125,8 @@ pub struct Status {
     /// The leader's permit to serve and this member's promises not to begin a recovery yet, or
     /// `None` without automatic recovery.
     pub(crate) permit: Option<PermitStatus>,
+    /// The time at which this store became a member, in ms since the Unix epoch, or 0 if unknown.
+    pub(crate) member_since_ms: u64,
     /// Whether the member has seen no commit for some time, although there should have been one.
     pub(crate) is_commit_overdue: bool,
     /// The term of the entry at `commit`.
@@ -480,6 +482,14 @@ pub enum Ended {
     /// cluster from the remaining data. The instance joins that cluster by itself.
     #[error("another cluster has replaced this one, and the instance joins that cluster")]
     Succeeded,
+    /// This member has founded a cluster alone, but an older cluster with the same name expects a
+    /// member at its address. Its store does not open again. Restart it with an empty directory, so
+    /// that it joins the older cluster.
+    #[error(
+        "this member has founded a second cluster, although an older one with the same name \
+         expects it at this address; rejoin the older cluster with an empty data directory"
+    )]
+    SecondCluster,
     /// This member is configured with different intervals than the cluster that it joined. Use
     /// those of the founders.
     #[error(transparent)]
@@ -597,6 +607,7 @@ impl Node {
             recover_after: self.namespace.recovery().and_then(|current| current.wait.finite()),
             recovery: self.namespace.recovery(),
             permit: self.permit_status(),
+            member_since_ms: self.admission.member_since_ms(),
             is_commit_overdue: self.is_commit_overdue(),
             commit_term: self.consensus.last_commit().term,
             tie: self.tie(),

@@ -223,6 +223,7 @@ fn from_proto(proto: proto::StatusRecord) -> Option<Status> {
         promotable: BTreeSet::new(),
         added_as_observers: BTreeSet::new(),
         awaits_promotion: false,
+        member_since_ms: 0,
         is_commit_overdue: false,
         commit_term: 0,
         tie: None,

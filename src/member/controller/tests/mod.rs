@@ -14,6 +14,7 @@ mod impostors;
 mod joining;
 mod leading;
 mod recovery;
+mod rivals;
 mod warnings;
 
 use std::net::IpAddr;

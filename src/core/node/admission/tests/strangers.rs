@@ -98,8 +98,12 @@ fn a_restored_sole_voter_yields_only_to_a_cluster_with_a_leader_that_it_has_reac
 fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster() {
     // Member 2 rejects the first boot of member 1, for which it knows store 9.
     let wiped = frame(2, boot(2, 2), rejection(Refusal::Wiped, boot(1, 1), Some(boot(9, 1))));
+    // The transport of `quorate serve` names member ids.
+    let mut server = numbered(Fixture::sole_voter());
+    server.node.config.addresses_by_number = false;
     for (name, mut fixture, frame, is_marked) in [
         ("a removal", numbered(Fixture::sole_voter()), removal(2, 2), true),
+        ("a removal over TCP", server, removal(2, 2), true),
         ("another rejection", numbered(Fixture::sole_voter()), wiped, false),
         ("no numbers", Fixture::sole_voter(), removal(2, 2), false),
         ("a second voter", numbered(grown_cluster()), removal(2, 2), false),
@@ -110,6 +114,49 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
         let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
         let error = identity.restore(fixture.local_record.expect("a record was written")).err();
         assert_eq!(error, is_marked.then_some(LocalRecordError::SecondCluster), "{name}");
+    }
+}
+
+/// A restored cluster may never have had the first id of a server, and so cannot have removed it.
+#[test]
+fn another_cluster_at_the_address_of_a_missing_server_gets_the_hello_for_that_server() {
+    for (name, from, probe, elections, is_greeted) in [
+        ("its server", 203, probe(OTHER_LINEAGE), 4, true),
+        ("a member that may run", 203, probe(OTHER_LINEAGE), 1, false),
+        ("a caller", 203, request(OTHER_LINEAGE), 4, false),
+        ("an empty server", 203, empty_probe(), 4, false),
+        ("another server", 208, probe(OTHER_LINEAGE), 4, false),
+    ] {
+        let mut fixture = numbered(Fixture::follower());
+        fixture.pass_elections(elections);
+        let actions = fixture.receive_all(&[probing(from, probe)]);
+        let claim = actions.iter().find_map(|action| match action {
+            Action::Send(to, Body::Hello(hello)) => {
+                Some((*to, hello.receiver, hello.member_since_ms > 0))
+            }
+            _ => None,
+        });
+        assert_eq!(claim, is_greeted.then_some((id(203), Some(boot(3, 1).store), true)), "{name}");
+    }
+}
+
+#[cfg(feature = "tcp")]
+#[test]
+fn only_a_younger_sole_founder_stops_for_a_cluster_that_its_owner_reports() {
+    for (name, mut fixture, rival_since_ms, stops) in [
+        ("an older cluster", Fixture::sole_voter(), 1, true),
+        ("a younger cluster", Fixture::sole_voter(), u64::MAX, false),
+        ("a second voter", grown_cluster(), 1, false),
+        ("the last voter", shrunk_cluster(), 1, false),
+    ] {
+        let mut actions = Vec::new();
+        let cx = fixture.node.context();
+        fixture.admission.yield_if_second_cluster(&cx, rival_since_ms, &mut actions);
+        assert_eq!(has_ended(&actions), stops, "{name}");
+        fixture.persist();
+        let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
+        let error = identity.restore(fixture.local_record.expect("a record was written")).err();
+        assert_eq!(error == Some(LocalRecordError::SecondCluster), stops, "{name}");
     }
 }
 
