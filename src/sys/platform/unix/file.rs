@@ -105,6 +105,24 @@ pub(crate) fn unlock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::Unlock)?)
 }
 
+/// Marks a file as held until it is unlocked or closed, and lets all users of its directory read
+/// it. The file must be open for writing.
+pub(crate) fn hold(file: &File) -> io::Result<()> {
+    make_readable(file)?;
+    Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
+}
+
+/// Returns whether another handle [holds](hold) a file that is open for reading.
+pub(crate) fn is_held(file: &File) -> bool {
+    // On NFS, a reader can take only a shared lock.
+    flock(file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
+}
+
+/// Lets the other users of the directory read a file.
+pub(crate) fn make_readable(file: &File) -> io::Result<()> {
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
+}
+
 /// Returns whether the system reports that no directory has an entry for `file`.
 pub(crate) fn lacks_links(file: &File) -> bool {
     // Once a file's times have been read, Linux gives its next write a precise time, and so updates

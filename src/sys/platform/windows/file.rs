@@ -77,6 +77,23 @@ pub(crate) fn unlock(file: &File) -> io::Result<()> {
     fs4::FileExt::unlock(file)
 }
 
+/// The lock is shared, because Windows denies reads of a file with an exclusive one.
+pub(crate) fn hold(file: &File) -> io::Result<()> {
+    Ok(fs4::FileExt::try_lock_shared(file)?)
+}
+
+pub(crate) fn is_held(file: &File) -> bool {
+    let attempt = fs4::FileExt::try_lock(file).map_err(io::Error::from);
+    attempt
+        .and_then(|()| unlock(file))
+        .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// A new file inherits the ACL of its directory.
+pub(crate) fn make_readable(_: &File) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns `false`, because the standard library has no stable access to the number of links.
 pub(crate) fn lacks_links(_: &File) -> bool {
     false
