@@ -1,21 +1,20 @@
-//! The `init` command, which asks a running founder for a new cluster through a file in its data
+//! The `init` command, which asks a running founder for a new cluster through files in its data
 //! directory (docs/design/identity.md, "The request").
 
 use std::{
-    fs,
     path::PathBuf,
     thread,
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use quorate::internal::numbered::{FOUNDING_ANSWER, FOUNDING_REQUEST};
+use quorate::internal::numbered::FoundingCommand;
 
 use crate::{
     cluster::directory,
     failure::Failure,
     print,
-    rescue::{remove, submit},
+    rescue::{cannot_request, wait_until_taken},
 };
 
 #[derive(Args)]
@@ -27,19 +26,18 @@ pub(crate) struct Init {
 
 impl Init {
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        let answer = directory(&self.data)?.join(FOUNDING_ANSWER);
-        remove(&answer)?;
-        submit(&self.data.join(FOUNDING_REQUEST), "quorate init\n")?;
+        let dir = directory(&self.data)?;
+        let request = FoundingCommand::submit(dir).map_err(|error| cannot_request(dir, &error))?;
+        wait_until_taken(dir, || request.is_taken())?;
 
         let deadline = Instant::now() + TIMEOUT;
         let is_taken = loop {
-            match fs::read_to_string(&answer).map(|text| text.parse()) {
-                Ok(Ok(is_taken)) => break is_taken,
-                _ if Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
-                _ => return Err(Failure::failed("the member does not answer: see its log")),
+            match request.answer().map_err(|error| cannot_request(dir, &error))? {
+                Some(is_taken) => break is_taken,
+                None if Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
+                None => return Err(Failure::failed("the member does not answer: see its log")),
             }
         };
-        remove(&answer)?;
         if is_taken {
             print::note("the cluster starts once all founders run, if that is within 10 minutes");
             return Ok(());

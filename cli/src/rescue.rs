@@ -1,21 +1,24 @@
 //! The `rescue` command, which talks to a running `Member` through files in its data directory
 //! (docs/design/instances.md, "Rescue").
 //!
-//! The command writes the request to `RESCUE`, which the instance deletes when it takes it. The
-//! instance reports in `RESCUE.result`. For the formats, see docs/design/storage.md, "Files".
+//! The request ends with the command (docs/design/storage.md, "Requests of commands"). The instance
+//! reports in `RESCUE.result`.
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use quorate::internal::{Fs as _, OsFs};
+use quorate::internal::{
+    Fs as _, OsFs,
+    numbered::{COMMAND_MARK, CommandRequest},
+};
 
-use crate::{cluster::directory, failure::Failure, input, platform, print};
+use crate::{cluster::directory, failure::Failure, input, print};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
@@ -40,7 +43,9 @@ impl Rescue {
         let result = dir.join("RESCUE.result");
         // The result of an earlier, equal request must not be taken for that of this one.
         remove(&result)?;
-        submit(&dir.join("RESCUE"), &request)?;
+        let submitted = CommandRequest::submit(dir, "RESCUE", &request)
+            .map_err(|error| cannot_request(dir, &error))?;
+        wait_until_taken(dir, || submitted.is_taken())?;
         follow(&result, &request)
     }
 
@@ -66,31 +71,24 @@ impl Rescue {
     }
 }
 
-/// Writes the request, and waits until the instance has taken it.
-pub(crate) fn submit(file: &Path, request: &str) -> Result<(), Failure> {
-    let staged = file.with_extension("new");
-    // The rename keeps the instance from reading a partial list. The file must be readable, because
-    // the instance may run as another user.
-    let written = fs::write(&staged, request)
-        .and_then(|()| platform::file::make_readable(&staged))
-        .and_then(|()| OsFs.rename(&staged, file));
-    written
-        .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
+/// Waits until a member in `dir` has taken a request.
+pub(crate) fn wait_until_taken(dir: &Path, is_taken: impl Fn() -> bool) -> Result<(), Failure> {
     let deadline = Instant::now() + TIMEOUT;
-    while file.exists() {
+    while !is_taken() {
         if Instant::now() >= deadline {
-            // An instance that starts later must not carry out a request that was reported as
-            // failed.
-            remove(file)?;
             return Err(Failure::failed(format!(
                 "no instance took the request within {TIMEOUT:?}: check that a member is running \
                  in {}",
-                file.parent().unwrap_or(file).display()
+                dir.display()
             )));
         }
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+pub(crate) fn cannot_request(dir: &Path, error: &io::Error) -> Failure {
+    Failure::failed(format!("cannot write or lock the request in {}: {error}", dir.display()))
 }
 
 /// Prints the progress that the instance reports, until it reports an outcome.
@@ -103,7 +101,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         match text.lines().collect::<Vec<_>>()[..] {
             // This report is about another request.
-            [_, lost, ..] if lost != request => {}
+            [_, lost, ..] if !repeats(lost, request) => {}
             ["done", _, detail, ..] => {
                 print::note(detail);
                 return Ok(());
@@ -126,13 +124,19 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
         thread::sleep(POLL_INTERVAL);
     }
     Err(Failure::failed(format!(
-        "the instance took the request, but reports no further progress: see its log, and {} for \
-         the outcome",
+        "the instance took the request, but reports no further progress. The request is withdrawn, \
+         unless the new cluster is already starting: see the instance's log, and {}",
         result.display()
     )))
 }
 
-pub(crate) fn remove(file: &Path) -> Result<(), Failure> {
+/// Returns whether `lost`, the second line of a report, repeats `request`.
+fn repeats(lost: &str, request: &str) -> bool {
+    // An instance of release 0.10 also repeats the mark of the command.
+    lost.split(' ').filter(|word| *word != COMMAND_MARK).eq(request.split(' '))
+}
+
+fn remove(file: &Path) -> Result<(), Failure> {
     match OsFs.remove(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::failed(format!("cannot remove {}: {error}", file.display())))

@@ -317,10 +317,12 @@ impl Client {
         self.request(identity, |promise| Call::Local(LocalCall::Status(promise)))
     }
 
-    /// Passes a request for a new cluster to the node in this process.
-    pub(crate) fn found(&self) -> Completion<bool> {
+    /// Passes a request for a new cluster, which counts for `lifetime`, to the local node.
+    pub(crate) fn found(&self, lifetime: Duration) -> Completion<bool> {
         self.request(identity, |promise| {
-            Call::Local(LocalCall::on_node(local::NO_MEMBER, promise, |node| Ok(node.found())))
+            Call::Local(LocalCall::on_node(local::NO_MEMBER, promise, move |node| {
+                Ok(node.found_within(lifetime))
+            }))
         })
     }
 

@@ -6,7 +6,7 @@ use std::{io, sync::atomic::Ordering};
 use crate::driver::{HostContext, HostSequence, PlaceholderEndpoint};
 use crate::{
     client::{Client, Completion},
-    core::node::Ended,
+    core::node::{Ended, bootstrap_check::REQUEST_LIFETIME},
     driver::{
         Host,
         disk::ClosedFlag,
@@ -123,7 +123,7 @@ impl Driver {
 
     /// Asks for a new cluster, like [`Host::found`].
     pub fn found(&self) -> Completion<bool> {
-        self.client.found()
+        self.client.found(REQUEST_LIFETIME)
     }
 
     /// Returns whether the node is running. If it has ended, [`stop`](Self::stop) returns the

@@ -7,6 +7,7 @@ use super::{
     copy_check::CopyCheck,
     repair::Repair,
     rescue::{Rescue, RescueError},
+    rescue_request::Requester,
 };
 use crate::base::id::Lineage;
 
@@ -65,6 +66,8 @@ pub(super) enum LifecycleEvent {
     Superseded,
     RescueRequested(Rescue),
     RescueRefused(RescueError),
+    /// This requester no longer wants its rescue, which ends unless another one does.
+    RescueWithdrawn(Requester),
     /// All checks of the rescue have passed. The leases of the old cluster have expired, so none of
     /// its clients can still believe that it holds a lock.
     RescueApproved,
@@ -109,6 +112,14 @@ impl Lifecycle {
             (Self::Rescuing(rescue), LifecycleEvent::RescueRefused(error)) => {
                 rescue.request.finish(&Err(error));
                 Self::Active
+            }
+            (Self::Rescuing(mut rescue), LifecycleEvent::RescueWithdrawn(requester)) => {
+                let is_wanted = rescue.request.withdraw(&requester);
+                if is_wanted { Self::Rescuing(rescue) } else { Self::Active }
+            }
+            (Self::Verifying(mut check), LifecycleEvent::RescueWithdrawn(requester)) => {
+                check.rescue.take_if(|rescue| !rescue.request.withdraw(&requester));
+                Self::Verifying(check)
             }
             (Self::Rescuing(rescue), LifecycleEvent::RescueApproved) => Self::Replacing(rescue),
             (Self::Replacing(rescue), LifecycleEvent::RescueCompleted) => {

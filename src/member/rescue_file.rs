@@ -3,7 +3,8 @@
 //!
 //! `quorate rescue` writes the request into the data directory, and polls for the outcome.
 //!
-//! A request is removed before it is acted on, so it can never take effect at a later time.
+//! A request is removed before it is acted on, so it can never take effect at a later time. That of
+//! a command is withdrawn when the command ends. One that was written by hand has no such end.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -15,8 +16,13 @@ use super::{
     controller::Controller,
     data_dir::{DataDir, RESCUED},
     rescue::RescueError,
+    rescue_request::Requester,
 };
-use crate::{base::collections::CollectOrdered, storage::wal::WalError};
+use crate::{
+    base::collections::CollectOrdered,
+    driver::numbered::{COMMAND_MARK, command_request::TakenRequest},
+    storage::wal::WalError,
+};
 
 /// The rescues that were requested through the file, and whose outcome is not reported yet.
 #[derive(Debug, Default)]
@@ -26,6 +32,8 @@ pub(super) struct RescueFile {
     next_poll: Duration,
     /// Whether the file was empty at the last poll. A shell creates it before it writes to it.
     was_empty: bool,
+    /// Whether the file `RESCUE.result` may describe a request that has been withdrawn.
+    is_report_outdated: bool,
 }
 
 /// A request that has been passed to the controller.
@@ -33,7 +41,10 @@ pub(super) struct RescueFile {
 struct Request {
     lost: BTreeSet<String>,
     received_at: Duration,
+    requester: Requester,
     outcome: Receiver<Result<(), RescueError>>,
+    /// The command that has made the request, for as long as its end would withdraw it.
+    command: Option<TakenRequest>,
 }
 
 impl RescueFile {
@@ -55,10 +66,32 @@ impl RescueFile {
 
         let Some(request) = read_request(dir)? else { return Ok(()) };
         dir.remove(REQUEST)?;
+        let mut lost = parse(&request);
+        if lost.remove(COMMAND_MARK) {
+            // The next notice would otherwise revive these requests.
+            take_commands(dir)?;
+        }
         let reason =
             "the request predates this start of the instance: repeat it if it still applies";
         warn!(logger, "ignored a rescue request"; "why" => reason);
-        report(dir, "refused", &parse(&request), reason)
+        report(dir, "refused", &lost, reason)
+    }
+
+    /// Withdraws the requests whose commands have ended.
+    pub(super) fn withdraw_ended(&mut self, controller: &Mutex<Controller>, logger: &Logger) {
+        self.requests.retain_mut(|request| {
+            let has_ended = request.command.take_if(|command| command.has_ended()).is_some();
+            if !has_ended || !request.outcome.is_empty() {
+                return true;
+            }
+            if !controller.lock().withdraw_rescue(&request.requester) {
+                warn!(logger, "the command has ended, but its rescue is too far along to stop");
+                return true;
+            }
+            warn!(logger, "withdrew a rescue request, because its command has ended");
+            self.is_report_outdated = true;
+            false
+        });
     }
 
     /// Takes a new request, and reports on those in progress.
@@ -74,10 +107,19 @@ impl RescueFile {
         }
         self.next_poll = now + POLL_INTERVAL;
 
-        if let Some(lost) = self.take_request(dir)? {
-            let (requester, outcome) = crossbeam_channel::bounded(1);
-            controller.lock().request_rescue(lost.clone(), requester, now);
-            self.requests.push(Request { lost, received_at: now, outcome });
+        // A withdrawal gets no report, which a repeated command would take for its own outcome.
+        if self.is_report_outdated {
+            dir.remove(RESULT)?;
+            self.is_report_outdated = false;
+        }
+        match self.take_request(dir)? {
+            Some(notice) if notice.contains(COMMAND_MARK) => {
+                for (lost, command) in take_commands(dir)? {
+                    self.pass_on(lost, Some(command), controller, now);
+                }
+            }
+            Some(lost) => self.pass_on(lost, None, controller, now),
+            None => {}
         }
 
         // Each report overwrites the previous one, so only one is written per poll. That gives a
@@ -86,6 +128,18 @@ impl RescueFile {
             Some(finished) => self.requests.remove(finished).report(dir, controller, logger),
             None => self.report_progress(dir, controller, now),
         }
+    }
+
+    fn pass_on(
+        &mut self,
+        lost: BTreeSet<String>,
+        command: Option<TakenRequest>,
+        controller: &Mutex<Controller>,
+        now: Duration,
+    ) {
+        let (requester, outcome) = crossbeam_channel::bounded(1);
+        controller.lock().request_rescue(lost.clone(), requester.clone(), now);
+        self.requests.push(Request { lost, received_at: now, requester, outcome, command });
     }
 
     /// Reports the progress of the oldest request, if there is one.
@@ -151,6 +205,16 @@ fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
         report(dir, "refused", &BTreeSet::new(), &error.to_string())?;
         Err(error)
     })
+}
+
+/// Takes the requests of the commands that still run, each with the members that it declares lost.
+fn take_commands(dir: &DataDir) -> Result<Vec<(BTreeSet<String>, TakenRequest)>, WalError> {
+    let failed = |error| WalError::io("read the requests in", &dir.path, error);
+    let mut requests = Vec::new();
+    for command in TakenRequest::take_all(&dir.path, REQUEST).map_err(failed)? {
+        requests.push((parse(&command.read_text().map_err(failed)?), command));
+    }
+    Ok(requests)
 }
 
 /// Splits a request into addresses or ids. The file may be written by hand, so quotes and the byte

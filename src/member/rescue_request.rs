@@ -34,6 +34,12 @@ impl<T: PartialEq> RescueRequest<T> {
         }
     }
 
+    /// Forgets a requester, which gets no outcome. Returns whether the request is still wanted.
+    pub(super) fn withdraw(&mut self, requester: &Requester) -> bool {
+        self.requesters.retain(|other| !other.same_channel(requester));
+        !self.requesters.is_empty()
+    }
+
     /// Sends the outcome to all requesters.
     pub(super) fn finish(self, outcome: &Result<(), RescueError>) {
         for requester in self.requesters {

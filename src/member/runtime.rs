@@ -6,7 +6,6 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -27,7 +26,7 @@ use super::{
 use crate::{
     base::collections::CollectOrdered,
     core::node::Ended,
-    driver::{HostSequence, SystemClock, numbered::take_founding_request},
+    driver::{HostSequence, SystemClock, numbered::FoundingRequests},
     sys::task::guarded,
     transport::tcp::TcpHandle,
 };
@@ -49,8 +48,8 @@ pub(super) struct Runtime {
     pub(super) transport: TcpHandle,
     pub(super) anchor: Option<AnchorTask>,
     pub(super) clock: SystemClock,
-    /// The data directory, if it is on a real disk, where `quorate init` can leave a request.
-    pub(super) data: Option<PathBuf>,
+    /// The requests of `quorate init`, if the data directory is on a real disk.
+    pub(super) requests: Option<FoundingRequests>,
 }
 
 impl Runtime {
@@ -124,10 +123,10 @@ impl Runtime {
     }
 
     /// Passes a request of `quorate init` to the controller. Returns the time until the next check.
-    fn check_founding_request(&self, now: Duration) -> Duration {
-        let Some(dir) = &self.data else { return Duration::from_secs(3_600) };
+    fn check_founding_request(&mut self, now: Duration) -> Duration {
+        let Some(requests) = &mut self.requests else { return Duration::from_secs(3_600) };
         let Instance { client, controller, .. } = &self.instance;
-        match take_founding_request(dir, || ask_to_found(client, controller, now)) {
+        match requests.poll(|lifetime| ask_to_found(client, controller, lifetime, now)) {
             Ok(()) => Duration::from_millis(200),
             Err(error) => {
                 warn!(self.instance.logger, "cannot take the request of `quorate init`: check the \

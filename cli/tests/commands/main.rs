@@ -473,6 +473,15 @@ fn the_last_instance_of_three_goes_on_after_a_rescue() {
     // The command fails for a directory without a store. The running survivor then finds the
     // request in its own directory.
     assert_eq!(rescue(&folder.path().join("none"), &places[1..]), Some(1));
+    // A rescue ends with its command, also after the survivor has begun it.
+    let is_rescuing = || left.waiting().is_some_and(|reason| reason.starts_with("rescuing"));
+    let mut command = quorate();
+    command.arg("rescue").arg("--data").arg(founders.directory(0)).args(&places[1..]);
+    let mut killed = command.stderr(std::process::Stdio::null()).spawn().expect("it runs");
+    wait::until("the rescue", is_rescuing);
+    killed.kill().and_then(|()| killed.wait()).expect("it is a child");
+    wait::until("the end of the rescue", || !is_rescuing());
+    assert!(left.client().status().wait().expect("it runs").predecessors.is_empty());
     assert_eq!(rescue(&founders.directory(0), &places[1..]), Some(0));
     let get = ["--connect", &places[0], "get", "/kept"];
     wait_for_output(&get, |_, output| output == "1");

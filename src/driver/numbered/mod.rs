@@ -7,6 +7,7 @@
 //! This module is public only for `quorate serve`, and is exempt from semantic versioning.
 //! Applications use [`HostBuilder::self_healing`](super::HostBuilder::self_healing).
 
+pub(crate) mod command_request;
 mod dialer;
 mod ensemble;
 mod founding_request;
@@ -18,9 +19,10 @@ mod supervisor;
 use std::num::NonZeroU64;
 
 pub use self::{
+    command_request::{COMMAND_MARK, CommandRequest},
     dialer::{Connection, is_wildcard},
     ensemble::{Addresses, Ensemble, published_addresses},
-    founding_request::{FOUNDING_ANSWER, FOUNDING_REQUEST, take_founding_request},
+    founding_request::{FoundingCommand, FoundingRequests},
     policy::{Change, Controller, Peers},
     start::{Deployment, Start, StartCause, StoreState, choose_start},
     store_dir::{OpenStore, StoreDir},

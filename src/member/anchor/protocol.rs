@@ -197,6 +197,16 @@ impl Protocol {
         }
     }
 
+    /// Withdraws the request of `requester`. Returns `false` if the record has been marked, after
+    /// which any instance may complete the rescue.
+    pub(in crate::member) fn withdraw_rescue(&mut self, requester: &Requester) -> bool {
+        if self.rescue.as_ref().is_some_and(|rescue| !rescue.is_checking()) {
+            return false;
+        }
+        self.rescue.take_if(|rescue| !rescue.request.withdraw(requester));
+        true
+    }
+
     /// Ends the rescue in progress, if there is one, and sends `error` to its requesters.
     pub(in crate::member) fn abort_rescue(&mut self, error: RescueError) {
         if let Some(rescue) = self.rescue.take() {

@@ -39,7 +39,8 @@ use crate::{
         id::{ClusterId, NodeId},
         op::{FOUNDERS_MAX, Identities},
     },
-    driver::{Driver, Host, HostContext, Inbox, SystemClock},
+    core::node::bootstrap_check::REQUEST_LIFETIME,
+    driver::{Driver, Host, HostContext, Inbox, SystemClock, numbered::FoundingRequests},
     service::Service,
     storage::wal::{Fs, MemoryFs, OsFs},
     transport::tcp::{
@@ -82,7 +83,8 @@ impl Member {
     /// founders. Blocks until the member has reported its status, for at most a second.
     #[doc(alias("init", "initialize", "bootstrap"))]
     pub fn found(&self) -> bool {
-        let is_taken = ask_to_found(&self.client, &self.controller, self.clock.now().mono);
+        let is_taken =
+            ask_to_found(&self.client, &self.controller, REQUEST_LIFETIME, self.clock.now().mono);
         self.wake();
         is_taken
     }
@@ -330,8 +332,9 @@ impl Builder {
             anchor = Some(task.spawn(on_reply, Arc::clone(client.signal())));
         }
         let data = self.is_on_disk.then(|| self.data.clone());
+        let requests = data.map(FoundingRequests::new);
         let runtime =
-            Runtime { instance, hosts, transport: transport.clone(), anchor, clock, data };
+            Runtime { instance, hosts, transport: transport.clone(), anchor, clock, requests };
         let wake = signals.clone();
         let thread = thread::Builder::new()
             .name(format!("quorate-{}-controller", self.cluster))

@@ -300,9 +300,10 @@ impl Controller {
         self.lifecycle.is_member() && status.leader.is_some() && status.waiting.is_none()
     }
 
-    /// Takes a request to found the cluster. Returns `false` unless this instance waits for one.
-    pub(crate) fn ask_to_found(&mut self, now: Duration) -> bool {
-        self.may_found() && self.bootstrap_check.ask(now)
+    /// Takes a request to found the cluster, which counts for `lifetime`. Returns `false` unless
+    /// this instance waits for one.
+    pub(crate) fn ask_to_found(&mut self, lifetime: Duration, now: Duration) -> bool {
+        self.may_found() && self.bootstrap_check.ask(lifetime, now)
     }
 
     /// Returns whether this instance has no data, and knows founders that could start a cluster.

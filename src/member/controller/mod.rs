@@ -509,6 +509,16 @@ impl Controller {
         }
     }
 
+    /// Withdraws the request of `requester`, which then gets no outcome. Returns `false`, and has
+    /// no effect, if the rescue has passed its checks and begun to replace the cluster.
+    pub(super) fn withdraw_rescue(&mut self, requester: &Requester) -> bool {
+        if let Some(anchor) = &mut self.anchor {
+            return anchor.withdraw_rescue(requester);
+        }
+        self.transition(LifecycleEvent::RescueWithdrawn(requester.clone()));
+        !self.is_replacing()
+    }
+
     /// Returns whether the node is being stopped so that a new cluster can start from its data.
     pub(super) fn is_replacing(&self) -> bool {
         matches!(self.lifecycle, Lifecycle::Replacing(_))

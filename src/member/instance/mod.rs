@@ -201,6 +201,8 @@ impl Instance {
         links: Links,
         now: Duration,
     ) -> Result<InstanceOutput, MemberError> {
+        // This comes first, because the turn could approve a rescue whose command has ended.
+        self.rescue_file.withdraw_ended(&self.controller, &self.logger);
         let output = self.try_turn(ended, links, now);
         if let Err(error) = &output {
             // The node was removed, or its cluster was replaced (`Succeeded`). Either is returned

@@ -22,7 +22,7 @@ use crate::{
         id::NodeId,
         time::Now,
     },
-    core::node::{Ended, Peer},
+    core::node::{Ended, Peer, bootstrap_check::REQUEST_LIFETIME},
     driver::{Host, HostContext, HostError, Inbox, Log, PlaceholderEndpoint},
     member::{
         AnchorSettings, Controller, DataDir, Instance, Links, MemberError, Settings,
@@ -240,7 +240,7 @@ impl Machine {
             Instance::new(controller, context.client(), dir, configure, make_host, logger);
         let host = instance.start(Duration::ZERO)?;
         if is_asked {
-            instance.controller.lock().ask_to_found(Duration::ZERO);
+            instance.controller.lock().ask_to_found(REQUEST_LIFETIME, Duration::ZERO);
         }
         let placeholder = instance.placeholder(vacant)?;
         let inbox = context.inbox.clone();

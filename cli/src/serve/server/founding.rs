@@ -1,20 +1,11 @@
 //! The requests that let an empty ensemble start (docs/design/identity.md, "The request").
 
-use std::{io, time::Duration};
+use super::{Options, numbered::FoundingRequests};
 
-use quorate::driver::Driver;
-
-use super::{Options, numbered::take_founding_request};
-
-/// Passes any request for a new cluster to the member of `driver`.
-pub(super) fn pass_requests(options: &Options, driver: &Driver) -> io::Result<()> {
-    let found = || driver.found().wait_timeout(RESPONSE_TIMEOUT) == Some(Ok(true));
-    let Some(data) = &options.data else { return Ok(()) };
+/// Returns the requests for a new cluster in each directory in which one can be made.
+pub(super) fn requests(options: &Options) -> Vec<FoundingRequests> {
+    let Some(data) = &options.data else { return Vec::new() };
     // ZooKeeper's marker has the name of a request, but lies in `dataDir`.
-    for dir in options.zoo_cfg.data_dir.iter().chain([data]) {
-        take_founding_request(dir, found)?;
-    }
-    Ok(())
+    let dirs = options.zoo_cfg.data_dir.iter().chain([data]);
+    dirs.cloned().map(FoundingRequests::new).collect()
 }
-
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -143,6 +143,7 @@ impl Server<'_> {
         // The request for a status is kept across turns, so that a member that hangs gets only one,
         // and the loop still notices `stop`.
         let mut pending = None;
+        let mut requests = founding::requests(self.options);
         let mut has_request_failed = false;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
@@ -161,7 +162,8 @@ impl Server<'_> {
                 recorded: &recorded,
                 monitor: &monitor,
             }));
-            if let Err(error) = founding::pass_requests(self.options, &member.driver) {
+            if let Err(error) = requests.iter_mut().try_for_each(|dir| dir.pass_to(&member.driver))
+            {
                 if !std::mem::replace(&mut has_request_failed, true) {
                     console::log(format_args!(
                         "warning: cannot take the file `initialize`: {error}"

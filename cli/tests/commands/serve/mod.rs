@@ -10,6 +10,7 @@ mod flags;
 mod founding;
 mod growth;
 mod http;
+mod init;
 mod lagging_import;
 // These tests use signals and `ulimit`.
 #[cfg(unix)]

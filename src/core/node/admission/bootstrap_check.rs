@@ -53,8 +53,8 @@ pub(crate) struct BootstrapCheck {
     objected_at: Duration,
     /// The permanent reason to wait, once a cluster's data has been reported.
     met_cluster: Option<BootstrapWait>,
-    /// The time at which this process was last asked to found the cluster.
-    asked_at: Option<Duration>,
+    /// The end of the requests to found the cluster that this process has been given.
+    asked_until: Option<Duration>,
     /// The last time at which another process has reported such a request. It is not passed on, so
     /// it ends with that process's own.
     peer_asked_at: Option<Duration>,
@@ -183,20 +183,23 @@ impl BootstrapCheck {
             objection: None,
             objected_at: Duration::ZERO,
             met_cluster: None,
-            asked_at: None,
+            asked_until: None,
             peer_asked_at: None,
         }
     }
 
-    /// Records that someone has asked this process to found the cluster. Returns `false` if it has
-    /// met a cluster, and so never will.
-    pub(crate) fn ask(&mut self, now: Duration) -> bool {
-        self.asked_at = Some(now);
+    /// Records a request to found the cluster, which counts for `lifetime`, and not at all if that
+    /// is zero. Returns `false` if this process has met a cluster, and so never founds one.
+    pub(crate) fn ask(&mut self, lifetime: Duration, now: Duration) -> bool {
+        if !lifetime.is_zero() {
+            // An older request that arrives later must not shorten a newer one.
+            self.asked_until = self.asked_until.max(Some(now + lifetime));
+        }
         !self.has_met_cluster()
     }
 
     pub(crate) fn withdraw_request(&mut self) {
-        self.asked_at = None;
+        self.asked_until = None;
     }
 
     /// Records that another process reports a request of its own.
@@ -206,7 +209,7 @@ impl BootstrapCheck {
 
     /// Returns whether this process has a request, which it must report to the other founders.
     pub(crate) fn was_asked(&self, now: Duration) -> bool {
-        self.options.found_at_once || self.asked_at.is_some_and(|at| now <= at + REQUEST_LIFETIME)
+        self.options.found_at_once || self.asked_until.is_some_and(|end| now <= end)
     }
 
     /// Returns whether an operator wants a new cluster.
@@ -519,7 +522,7 @@ fn list(names: &[Name]) -> String {
 /// The age up to which an answer describes the present. Processes that are not members of the same
 /// cluster probe each other more often than this.
 pub(crate) const RECENT: Duration = Duration::from_secs(5);
-/// The time after which a request for a new cluster expires. It covers the start of all founders.
+/// The age at which a request for a new cluster expires. It covers the start of all founders.
 pub(crate) const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// The end of the message of a founder that may need a request.
 pub(crate) const HOW_TO_ASK: &str = "A cluster's first start needs one request: on one founder, \

@@ -13,7 +13,7 @@ use super::{
     Action, Admission, Context, StoreIdentity,
     bootstrap_check::{
         BOOTSTRAP_TAG, BootstrapApproval, BootstrapCheck, BootstrapWait, CheckOptions, Name,
-        ProcessId, REQUEST_LIFETIME, ReportedState, listening_period,
+        ProcessId, ReportedState, listening_period,
     },
 };
 #[cfg(feature = "driver")]
@@ -45,8 +45,11 @@ pub(super) struct Bootstrap {
     pending: BTreeSet<NodeId>,
     /// Whether the bootstrap has been logged, or does not happen in this boot.
     is_logged: bool,
-    /// The monotonic time of the latest request to found the cluster, or else of the first tick.
-    requested_at: Option<Duration>,
+    /// The lifetime of the requests to found the cluster from before the first tick.
+    early_lifetime: Duration,
+    /// The monotonic time at which those requests and all later ones have expired. `None` until the
+    /// first tick has told the time.
+    requests_end_at: Option<Duration>,
 }
 
 /// The results of a transport's own probes, which reach every address of a member's name.
@@ -99,15 +102,30 @@ impl Bootstrap {
             answered_non_founders: BTreeSet::new(),
             pending: BTreeSet::new(),
             is_logged: !identity.started_without_cluster(),
-            requested_at: None,
+            early_lifetime: Duration::ZERO,
+            requests_end_at: None,
         }
     }
 
     /// Withdraws an old request. The check's own time counts ticks, and so omits a pause.
     fn expire_request(&mut self, cx: &Context<'_>) {
-        if cx.tick > 0 && cx.mono > *self.requested_at.get_or_insert(cx.mono) + REQUEST_LIFETIME {
+        if cx.tick > 0 && cx.mono > self.requests_end_at(cx) {
             self.check.withdraw_request();
         }
+    }
+
+    /// Records the end of a request in monotonic time.
+    fn note_request(&mut self, cx: &Context<'_>, lifetime: Duration) {
+        if cx.tick == 0 {
+            self.early_lifetime = self.early_lifetime.max(lifetime);
+            return;
+        }
+        self.expire_request(cx);
+        self.requests_end_at = Some(self.requests_end_at(cx).max(cx.mono + lifetime));
+    }
+
+    fn requests_end_at(&mut self, cx: &Context<'_>) -> Duration {
+        *self.requests_end_at.get_or_insert(cx.mono + self.early_lifetime)
     }
 
     /// Returns `true` if the node may agree to a bootstrap, and complete it.
@@ -126,10 +144,15 @@ impl StoreIdentity {
 }
 
 impl Admission {
-    /// Takes a request to found the cluster. Returns `false` unless this member could do that.
-    pub(in crate::core::node) fn ask_to_found(&mut self, cx: &Context<'_>) -> bool {
-        self.bootstrap.requested_at = (cx.tick > 0).then_some(cx.mono);
-        self.identity.awaits_bootstrap() && self.bootstrap.check.ask(uptime(cx))
+    /// Takes a request to found the cluster, which counts for `lifetime`. Returns `false` unless
+    /// this member could do that.
+    pub(in crate::core::node) fn ask_to_found(
+        &mut self,
+        cx: &Context<'_>,
+        lifetime: Duration,
+    ) -> bool {
+        self.bootstrap.note_request(cx, lifetime);
+        self.identity.awaits_bootstrap() && self.bootstrap.check.ask(lifetime, uptime(cx))
     }
 
     /// Returns `true` while the other founders must be told of a request to found the cluster.

@@ -4,9 +4,7 @@
 //! This file decides nothing. It describes the node in a [`Context`], and carries out the
 //! [`Action`]s that the admission returns. The path of a frame is in `peers`.
 
-use std::collections::BTreeSet;
-#[cfg(feature = "driver")]
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 #[cfg(feature = "driver")]
 use bytes::Bytes;
@@ -18,7 +16,9 @@ use crate::{
     core::{
         node::{
             Conflict, Node, Waiting,
-            admission::{Action, Admission, Context, removal_notice},
+            admission::{
+                Action, Admission, Context, bootstrap_check::REQUEST_LIFETIME, removal_notice,
+            },
         },
         request::SubmitError,
     },
@@ -112,7 +112,13 @@ impl Node {
     /// Returns `false`, and has no effect, unless this is an empty founder that has met no cluster.
     #[doc(alias("init", "initialize", "bootstrap"))]
     pub fn found(&mut self) -> bool {
-        self.run_admission(|admission, cx, _| admission.ask_to_found(cx))
+        self.found_within(REQUEST_LIFETIME)
+    }
+
+    /// Like [`found`](Self::found), for a request that expires after `lifetime`. With a lifetime of
+    /// zero, this only returns whether a request would be taken.
+    pub(crate) fn found_within(&mut self, lifetime: Duration) -> bool {
+        self.run_admission(|admission, cx, _| admission.ask_to_found(cx, lifetime))
     }
 
     /// Withdraws or restores the approval of the node's owner to bootstrap a cluster.

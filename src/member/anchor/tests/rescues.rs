@@ -57,6 +57,20 @@ fn a_rescue_marks_an_abandoned_record_and_ends_when_the_next_cluster_runs() {
 }
 
 #[test]
+fn a_rescue_can_be_withdrawn_until_it_has_marked_the_record() {
+    for (seconds, state) in [(14, State::Running), (18, RESCUING)] {
+        let mut survivor = Instance::new(State::Running, 0);
+        survivor.keep_data(State::Running);
+        let (requester, _outcome) = crossbeam_channel::bounded(1);
+        survivor.protocol.request_rescue(false, requester.clone(), survivor.now);
+        survivor.run(seconds);
+        assert_eq!(survivor.protocol.withdraw_rescue(&requester), state == State::Running);
+        survivor.run(5);
+        assert_eq!(survivor.record().state, state);
+    }
+}
+
+#[test]
 fn a_leader_refuses_a_rescue_unless_it_disappears_in_the_first_seconds() {
     for (seconds, is_refused) in [(9, false), (11, true)] {
         let mut instance = Instance::new(State::Running, 0);

@@ -33,7 +33,7 @@ fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
     {
         let mut controller = Controller::new(settings());
         controller.store_absent(has_met_cluster, at(0));
-        assert_eq!(controller.ask_to_found(at(0)), !has_met_cluster);
+        assert_eq!(controller.ask_to_found(REQUEST_LIFETIME, at(0)), !has_met_cluster);
         controller.turn(None, Links::default(), at(0));
         let own = controller.introduction();
         assert_eq!((own.stage, own.asks_to_found), (stage, !has_met_cluster));

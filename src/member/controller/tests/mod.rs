@@ -26,7 +26,7 @@ use crate::{
         config::Config,
         id::{Boot, ClusterId, StoreId},
     },
-    core::node::{Conflict, MemberEntry, Node, Restored},
+    core::node::{Conflict, MemberEntry, Node, Restored, bootstrap_check::REQUEST_LIFETIME},
     member::introduction::{InstanceStage, Introduction, LogPosition, PeerEntry},
     transport::tcp::{Answer, ProbeError, ProbeOutcome},
 };
@@ -120,7 +120,7 @@ fn miss(controller: &mut Controller, address: &str, now: Duration) {
 fn empty(settings: Settings) -> Controller {
     let mut controller = Controller::new(settings);
     controller.store_absent(false, at(0));
-    controller.ask_to_found(at(0));
+    controller.ask_to_found(REQUEST_LIFETIME, at(0));
     controller
 }
 

@@ -106,6 +106,25 @@ fn a_rescue_waits_for_the_longest_known_ttl_and_at_least_for_the_configured_one(
 }
 
 #[test]
+fn a_rescue_ends_when_its_last_requester_withdraws_unless_it_has_been_approved() {
+    for (withdrawals, continues) in [(1, true), (2, false)] {
+        let mut cluster = survivor();
+        let requesters = [(); 2].map(|()| crossbeam_channel::bounded(1).0);
+        for requester in &requesters {
+            let lost = ["b:1", "c:1"].map(str::to_owned).into();
+            cluster.controller.request_rescue(lost, requester.clone(), cluster.now);
+        }
+        cluster.run(6);
+        cluster.controller.set_longest_ttl(at(10));
+        for requester in &requesters[..withdrawals] {
+            assert!(cluster.controller.withdraw_rescue(requester));
+        }
+        assert_eq!(cluster.run(10).contains(&Action::StopNode(id(1))), continues);
+        assert_eq!(cluster.controller.withdraw_rescue(&requesters[1]), !continues);
+    }
+}
+
+#[test]
 fn the_refusal_of_a_rescue_is_reported_until_there_is_a_leader() {
     let mut cluster = survivor();
     let outcome = request_rescue(&mut cluster, &["b:1"]);

@@ -24,7 +24,7 @@ fn unasked(options: CheckOptions) -> BootstrapCheck {
 
 fn check(options: CheckOptions) -> BootstrapCheck {
     let mut check = unasked(options);
-    check.ask(seconds(0));
+    check.ask(REQUEST_LIFETIME, seconds(0));
     check
 }
 
@@ -147,7 +147,7 @@ fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
 fn a_request_is_needed_and_expires_also_if_a_peer_has_reported_it() {
     let mut check = unasked(OPTIONS);
     assert_eq!(decide(&mut check, 0), Err(BootstrapWait::Unasked));
-    assert!(check.ask(seconds(10)));
+    assert!(check.ask(REQUEST_LIFETIME, seconds(10)));
     decide(&mut check, 610).unwrap();
     assert_eq!(decide(&mut check, 611), Err(BootstrapWait::Unasked));
 
@@ -157,7 +157,16 @@ fn a_request_is_needed_and_expires_also_if_a_peer_has_reported_it() {
     assert_eq!(decide(&mut check, 626), Err(BootstrapWait::Unasked));
 
     check.contacted(&name("survivor"), ReportedState::Data, seconds(630));
-    assert!(!check.ask(seconds(630)) && decide(&mut check, 640).is_err());
+    assert!(!check.ask(REQUEST_LIFETIME, seconds(630)) && decide(&mut check, 640).is_err());
+}
+
+#[test]
+fn a_request_counts_for_the_rest_of_its_lifetime_and_shortens_no_other() {
+    let mut check = unasked(OPTIONS);
+    assert!(check.ask(Duration::ZERO, seconds(10)) && !check.was_asked(seconds(10)));
+    check.ask(seconds(15), seconds(10));
+    check.ask(seconds(1), seconds(11));
+    assert!(check.was_asked(seconds(25)) && !check.was_asked(seconds(26)));
 }
 
 #[test]

@@ -191,7 +191,7 @@ impl Fixture {
     /// Starts the first boot of a store, or the second one if there is a `local_record`.
     fn open(config: ConfigBuilder, local_record: Option<Bytes>) -> Self {
         let mut fixture = Self::unasked(config, local_record);
-        fixture.admission.ask_to_found(&fixture.node.context());
+        fixture.admission.ask_to_found(&fixture.node.context(), bootstrap_check::REQUEST_LIFETIME);
         fixture
     }
 
