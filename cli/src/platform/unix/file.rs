@@ -1,9 +1,9 @@
 //! Locks, owners and permissions of files.
 
 use std::{
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::Path,
 };
 
@@ -38,11 +38,6 @@ pub(crate) fn when_unused<T>(mut operation: impl FnMut() -> io::Result<T>) -> io
 /// Creates a directory that is closed to users outside the owner's group, unless it exists.
 pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(dir)
-}
-
-/// Lets the other users of the directory read a file.
-pub(crate) fn make_readable(file: &Path) -> io::Result<()> {
-    fs::set_permissions(file, Permissions::from_mode(0o644))
 }
 
 /// Returns the ids of the owner of `dir` and of this process's user, if they differ. The files that

@@ -46,10 +46,6 @@ pub(crate) fn create_private_directory(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)
 }
 
-pub(crate) fn make_readable(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
 pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
     None
 }
