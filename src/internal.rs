@@ -224,10 +224,10 @@ pub fn is_address(text: &str) -> bool {
     crate::base::config::address::is_address(text)
 }
 
-/// Returns whether a secret begins with a byte order mark, which an editor may have added.
+/// Describes what an editor or a shell has probably added to a secret.
 #[cfg(feature = "tcp")]
-pub fn has_byte_order_mark(secret: &crate::transport::tcp::ClusterSecret) -> bool {
-    secret.has_byte_order_mark()
+pub fn stray_bytes(secret: &crate::transport::tcp::ClusterSecret) -> Option<&'static str> {
+    secret.stray_bytes()
 }
 
 /// Skips the check that this member's own certificate has a member's name.

@@ -13,7 +13,7 @@ use super::{
     local_users::Stranger,
     noise::{ANSWER_BYTES, Offered, Prologue},
     options::TcpOptions,
-    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC},
+    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, ClusterSecret},
 };
 use crate::{
     base::{id::NodeId, release::Release},
@@ -111,6 +111,11 @@ impl OutboundHandshake {
         if welcome.verdict == Err(TcpRefusal::OtherReceiver) {
             *other_member = Some(welcome.from);
         }
+        if welcome.verdict == Err(TcpRefusal::Unproven) {
+            if let Some(stray) = options.secret.as_ref().and_then(ClusterSecret::stray_bytes) {
+                return Err(DialFault::StrayBytes(stray));
+            }
+        }
         welcome.verdict.map_err(DialFault::Refused)?;
 
         // Authentication is mutual: the bytes after the welcome prove that the peer has the secret
@@ -170,6 +175,8 @@ pub(crate) enum DialFault {
     Unproven,
     #[error("the peer runs a release before {0}: upgrade it to {0} first", Release::FLOOR)]
     Outdated,
+    #[error("the peer refused the secret, which {0}: use an exact copy of the peer's file")]
+    StrayBytes(&'static str),
     #[error(
         "the address belongs to {0}, and a member without a secret talks only to its own user and \
          root: set a secret on both"
@@ -198,7 +205,10 @@ impl DialFault {
         match self {
             Self::Refused(refusal) => matches!(refusal, Unproven | Clear | OtherUser),
             Self::Stranger(stranger) => !matches!(stranger, Stranger::Gone),
-            _ => matches!(self, Self::NoSecret | Self::Unproven | Self::Outdated),
+            _ => matches!(
+                self,
+                Self::NoSecret | Self::Unproven | Self::Outdated | Self::StrayBytes(_)
+            ),
         }
     }
 

@@ -47,8 +47,16 @@ impl ClusterSecret {
         Self::new(read_file(path.as_ref())?.trim_ascii_end())
     }
 
-    pub(crate) fn has_byte_order_mark(&self) -> bool {
-        self.0.starts_with("\u{feff}".as_bytes())
+    /// Describes what an editor or a shell has probably added. It stays a part of the secret,
+    /// because the other copies of the file may have it too.
+    pub(crate) fn stray_bytes(&self) -> Option<&'static str> {
+        match self.0[..] {
+            [0xef, 0xbb, 0xbf, ..] => Some("starts with a byte order mark"),
+            [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] => Some("is in UTF-16"),
+            [b'"', .., b'"'] | [b'\'', .., b'\''] => Some("is in quotes"),
+            [b' ' | b'\t' | b'\r' | b'\n', ..] => Some("starts with white space"),
+            _ => None,
+        }
     }
 
     /// Compares two secrets of the local configuration. This does not run in constant time.

@@ -126,13 +126,13 @@ fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
     Ok(addresses.iter().map(SocketAddr::ip).collect())
 }
 
-/// Reads a secret, and warns if an editor has put a byte order mark before it.
+/// Reads a secret, and warns if an editor has probably added to it.
 pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
     let secret = ClusterSecret::from_file(file)?;
-    if quorate::internal::has_byte_order_mark(&secret) {
+    if let Some(stray) = quorate::internal::stray_bytes(&secret) {
         console::log(format_args!(
-            "warning: {} starts with a byte order mark, which is part of the secret: all copies of \
-             the file must have it, or none",
+            "warning: {} {stray}, which counts as part of the secret: all copies of the file must \
+             be alike",
             file.display()
         ));
     }

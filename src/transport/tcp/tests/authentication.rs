@@ -70,6 +70,22 @@ fn members_prove_that_they_know_the_secret_to_each_other() {
 }
 
 #[test]
+fn the_refusal_of_a_secret_names_what_an_editor_has_added() {
+    let ours = "0123456789abcdef";
+    let utf_16 = format!("\u{feff}{ours}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (saved, cause) in [
+        (format!("\u{feff}{ours}").into_bytes(), "byte order mark"),
+        (format!("'{ours}'").into_bytes(), "in quotes"),
+        (format!(" {ours}").into_bytes(), "white space"),
+        (utf_16, "UTF-16"),
+    ] {
+        let odd = TcpOptions { secret: ClusterSecret::new(saved).ok(), ..patient() };
+        let why = assert_refused(odd, secret(ours), Some(TcpRefusal::Unproven));
+        assert!(why.contains(cause), "{why}");
+    }
+}
+
+#[test]
 fn a_cluster_changes_over_to_a_secret_one_by_one() {
     let ours = || secret("0123456789abcdef");
     assert_talk("old and new", patient(), changing(ours()));
