@@ -178,8 +178,9 @@ impl Client {
     /// The application must have authenticated them: the new handle gets their permissions, as do
     /// the sessions that it opens or attaches. Identities restrict only access to znodes. On a
     /// member, any handle can change the membership, read the status and take an image. A remote
-    /// client always has the identities of its connection, and must be a superuser to change the
-    /// membership or take an image.
+    /// client always has the identities of its connection, and must be [an
+    /// administrator](crate::manual::securing#administration) to change the membership or take an
+    /// image.
     ///
     /// ```no_run
     /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -304,7 +305,8 @@ impl Client {
     }
 
     /// Returns a snapshot of the node's whole applied state, for a backup or for comparison with
-    /// other members. A remote client must be a superuser.
+    /// other members. A remote client must be [an
+    /// administrator](crate::manual::securing#administration).
     #[doc(alias("snapshot", "backup"))]
     pub fn image(&self) -> Completion<Image> {
         self.request(identity, |promise| Call::Local(LocalCall::Image(promise)))
@@ -407,7 +409,7 @@ impl Client {
     /// Starts to transfer the leadership to another voter. Check the [status](Self::status) to see
     /// whether the transfer succeeded.
     ///
-    /// A remote client must be a superuser.
+    /// A remote client must be [an administrator](crate::manual::securing#administration).
     #[doc(alias = "move_leader")]
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
         self.request(identity, |promise| Call::Local(LocalCall::TransferLeader(to, promise)))
