@@ -65,7 +65,9 @@ fn only_a_sole_founder_that_has_started_empty_has_a_rival() {
     restarting.status.leader = None;
     let last_of_three = Harness::new(&["a:1"], 1).leading();
     for cluster in [restored, grown, restarting, last_of_three] {
-        assert_eq!(report_after(cluster, &rival()), (None, false));
+        // The caller is at no founder's address, which would be a conflict by itself.
+        let caller = Introduction { location: Location::at("elsewhere:1"), ..rival() };
+        assert_eq!(report_after(cluster, &caller), (None, false));
     }
 }
 
