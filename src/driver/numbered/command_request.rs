@@ -184,6 +184,7 @@ const SUFFIX: &str = ".request";
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a request is a file")]
 mod tests {
     use super::*;
 

@@ -10,7 +10,7 @@ pub(super) fn check(view: &View) {
         let read = |name| view.read(&path(&format!("/lasting/{round}/{name}"))).expect("a znode");
         for name in ["was-ttl", "written"] {
             let (data, stat) = read(name);
-            assert_eq!((data, stat.lifetime), ("stays".into(), Lifetime::Persistent), "{name}");
+            assert_eq!((data, stat.lifetime), ("stays".into(), Lifetime::Unlimited), "{name}");
         }
         assert_eq!(read("ephemeral").0, "first");
         assert_eq!(read("closed").1.children, 0);
