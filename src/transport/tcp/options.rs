@@ -300,7 +300,8 @@ pub enum TcpError {
     /// A secret is too short to resist guessing. Generate [a random
     /// one](crate::manual::securing#a-secret).
     #[error(
-        "secret must be at least {min} bytes long, but has {actual}: generate one with {MAKE_SECRET}"
+        "secret must be at least {min} bytes long, but has {actual}: generate one with \
+         {MAKE_SECRET}"
     )]
     ShortSecret {
         /// The length of the secret in bytes.

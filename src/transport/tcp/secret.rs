@@ -22,8 +22,8 @@ pub struct ClusterSecret(Vec<u8>);
 impl ClusterSecret {
     /// Creates a secret from at least 16 bytes.
     ///
-    /// Generate it [randomly](crate::manual::securing#a-secret). An attacker who records a handshake
-    /// or impersonates a member can run an offline dictionary attack.
+    /// Generate it [randomly](crate::manual::securing#a-secret). An attacker who records a
+    /// handshake or impersonates a member can run an offline dictionary attack.
     ///
     /// # Errors
     ///

@@ -250,7 +250,8 @@ impl Instance {
     /// that it took in `/app/id`.
     pub(crate) fn check_data(&self) {
         let member = &self.member;
-        // A tree is raised no further by itself, even in a successor, so that 0.10 can take it back.
+        // A tree is raised no further by itself, even in a successor, so that 0.10 can take it
+        // back.
         assert_eq!(member.client().status().wait().expect("a status").release, FLOOR);
         assert_eq!(member.counter("/recipes/counter").add(1).wait(), Ok(42));
         let old_id = member.get("/app/id").wait().expect("a read").expect("the last id");

@@ -204,8 +204,8 @@ impl Node {
     /// On the first leader of a new cluster, returns the command that shortens its history of
     /// changes, which saves memory (docs/design/releases.md, "Limits").
     ///
-    /// The bootstrap snapshot cannot have the shorter limit, because founders of the previous release
-    /// must build the same snapshot.
+    /// The bootstrap snapshot cannot have the shorter limit, because founders of the previous
+    /// release must build the same snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
         // A cluster that is restored or has an anchor starts under later rules than the first, and
         // keeps its limits. A configured limit is kept too.

@@ -68,8 +68,8 @@ pub(crate) enum ClientPayload {
     /// Allows the member to send data until its frames on this connection have this many bytes in
     /// all. Has no response.
     ReceiveWindowEnd(u64),
-    /// The receive window of a client whose release precedes the floor. Has no effect, so the member
-    /// refuses the client's first request.
+    /// The receive window of a client whose release precedes the floor. Has no effect, so the
+    /// member refuses the client's first request.
     OutdatedWindow,
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum. Has no
     /// response.

@@ -27,7 +27,7 @@ pub(super) struct RefusalLog {
 }
 
 impl RemoteServer {
-    /// Stops serving a client that has sent the request `number` without naming a supported release.
+    /// Stops serving a client that has sent the request `number` without naming its release.
     pub(super) fn refuse_old_client(
         &mut self,
         id: ConnectionId,
