@@ -30,7 +30,7 @@ fn the_leader_is_replaced_by_a_new_server() {
     servers.succeed(&["members", "add", "4", &new]);
     assert_exit(&servers.run(&["transfer-leader", "4"]), 1, "is a learner");
     // Server 4 has not started, so it cannot have caught up.
-    assert_exit(&servers.run(&["members", "promote", "4", "--wait=0"]), 1, "member 4 is");
+    assert_exit(&servers.run(&["members", "promote", "4", "--wait=0"]), 1, "entries behind");
     servers.start_server(4);
     servers.succeed(&["members", "promote", "4"]);
     servers.succeed(&["transfer-leader", "4"]);
