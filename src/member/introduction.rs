@@ -156,8 +156,8 @@ impl Introduction {
         if !vacancy.is_empty() {
             return vacancy == address;
         }
-        // No vacancy is named for the address of a learner, or while the sender is still connected
-        // to a removed id at that address, such as the one under which a founder bootstraps.
+        // No vacancy is named for the address of a learner, or while a sender of 0.10 is still
+        // connected to a removed id at that address, such as the one under which a founder bootstraps.
         self.peers
             .iter()
             .any(|peer| peer.is_member && peer.is_unreachable && peer.location.name() == address)

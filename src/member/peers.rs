@@ -10,7 +10,7 @@ use super::introduction::{InstanceStage, Introduction};
 use crate::{
     base::{
         collections::{self, CollectOrdered, SmallMap, SmallMapExt},
-        id::NodeId,
+        id::{Lineage, NodeId},
     },
     core::node::bootstrap_check::RECENT,
     transport::tcp::ProbeError,
@@ -237,6 +237,10 @@ impl Peers {
         if self.contacts.len() < CONTACTS_MAX || self.contacts.contains_key(&introduction.nonce) {
             self.contacts.insert(introduction.nonce, Contact { heard_at: now, introduction });
         }
+    }
+
+    pub(super) fn forget_cluster(&mut self, lineage: Lineage) {
+        self.contacts.retain(|_, contact| contact.introduction.lineage != Some(lineage));
     }
 
     /// Returns the latest result of the probes of `address`.

@@ -6,7 +6,11 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use super::Controller;
 use crate::{
-    base::{config::MEMBERS_MAX, id::Lineage, mutant::Mutant},
+    base::{
+        config::MEMBERS_MAX,
+        id::{Lineage, NodeId},
+        mutant::Mutant,
+    },
     member::introduction::{InstanceStage, Introduction},
 };
 
@@ -21,6 +25,8 @@ pub(super) struct MetClusters {
     /// A configured address at which a member of a cluster with an anchor has responded. An
     /// instance without an anchor cannot join that cluster.
     anchored_address: Option<String>,
+    /// The second cluster that this instance has founded, and has given up.
+    abandoned: Option<Lineage>,
 }
 
 impl Controller {
@@ -80,6 +86,9 @@ impl Controller {
             return false;
         }
 
+        if peer.lineage.is_some() && peer.lineage == self.callers.abandoned {
+            return true;
+        }
         // The directory remembers the instance's last cluster. An instance that has given up its
         // store returns to its cluster, or to the cluster that has replaced that one in a rescue.
         // A member of such a replacement lists the old lineage in `succeeded`.
@@ -91,6 +100,19 @@ impl Controller {
         let is_chosen = peer.lineage.is_some() && peer.lineage == self.lineage();
         let is_allowed = is_former || is_chosen || self.callers.configured.contains(&peer.lineage);
         !is_allowed && !Mutant::JoinsAnyCaller.active()
+    }
+
+    /// Keeps a sole founder that gives up its second cluster from joining that cluster's learners,
+    /// which have no voter left.
+    pub(in crate::member) fn abandon_second_cluster(&mut self) {
+        let Some(status) = self.status() else { return };
+        let is_only_voter =
+            status.members.iter().all(|(&id, member)| member.voter == (id == status.id));
+        if self.settings.founders.len() == 1 && is_only_voter {
+            let lineage = status.lineage;
+            self.callers.abandoned = Some(lineage);
+            self.peers.forget_cluster(lineage);
+        }
     }
 
     /// Returns the reason to wait, if the only cluster that this instance has met is a stranger.
@@ -123,10 +145,17 @@ impl Controller {
     /// While the holder of a founder address runs, a probe that reaches another process has
     /// followed a stale DNS answer.
     pub(super) fn vacancy(&self, address: &String) -> String {
-        let is_held = self.directory.iter().any(|(id, location)| {
-            let is_running = Some(id) == self.id() || self.links.connected.contains(&id);
-            is_running && location.name() == address
-        });
+        let located = self.directory.iter().filter(|(_, location)| location.name() == address);
+        let mut holders = Vec::from_iter(located.map(|(id, _)| id));
+        // A founder that has lost its disk runs under its first id again. If a member has replaced
+        // that id, a connection to the founder does not show that the member runs.
+        let is_member =
+            |id: &NodeId| self.status().is_some_and(|status| status.members.contains_key(id));
+        if holders.iter().any(is_member) {
+            holders.retain(is_member);
+        }
+        let is_held =
+            holders.iter().any(|&id| Some(id) == self.id() || self.links.connected.contains(&id));
         if self.founders().contains(address) && !is_held { address.clone() } else { String::new() }
     }
 

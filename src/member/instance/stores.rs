@@ -232,6 +232,7 @@ impl Instance {
             // up only if it has begun empty. One with data is left to an operator: it may belong to
             // a second cluster, and have writes that exist nowhere else.
             Ended::Wiped { .. } | Ended::SecondCluster if self.stores.started_empty => {
+                self.controller.lock().abandon_second_cluster();
                 self.rejoin(&ended.to_string(), DataDir::set_aside, now)?
             }
             _ => self.await_repair(ended.into(), now)?,

@@ -98,6 +98,15 @@ fn a_probe_offers_only_a_founder_address_that_no_running_member_holds() {
 }
 
 #[test]
+fn a_connection_to_a_removed_id_does_not_hide_that_a_founder_address_is_vacant() {
+    let mut cluster = Harness::new(&MEMBERS, 3);
+    cluster.kill("c:1");
+    cluster.controller.directory().set(id(9), Location::at("c:1"));
+    cluster.connected.insert(id(9));
+    assert_eq!(probes(&cluster.run(1))["c:1"].vacancy.as_deref(), Some("c:1"));
+}
+
+#[test]
 fn a_learner_dials_a_parked_peer_when_either_may_need_the_other() {
     // The learner's state has diverged, it runs a rescue, the parked peer does not serve, the
     // leader cannot reach that peer, or there has been no leader for 2 s.

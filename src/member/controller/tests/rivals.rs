@@ -72,6 +72,20 @@ fn only_a_sole_founder_that_has_started_empty_has_a_rival() {
 }
 
 #[test]
+fn a_founder_that_has_given_up_its_second_cluster_does_not_join_the_learners_of_that() {
+    let mut cluster = sole_founder();
+    cluster.run(1);
+    let learner = Introduction { location: Location::at("learner:1"), ..member(8, OWN) };
+    call(&mut cluster.controller, &learner, cluster.now);
+    let (controller, now) = (&mut cluster.controller, cluster.now);
+    controller.abandon_second_cluster();
+    controller.store_absent(true, now);
+    call(controller, &learner, now);
+    let actions = controller.turn(None, Links::default(), now);
+    assert!(!actions.iter().any(|action| matches!(action, Action::Join(_))), "{actions:?}");
+}
+
+#[test]
 fn a_rival_that_does_not_tell_its_age_causes_a_conflict_while_it_serves() {
     for is_serving in [true, false] {
         let caller = Introduction { member_since_ms: None, is_serving, ..rival() };
