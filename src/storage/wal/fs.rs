@@ -305,7 +305,7 @@ impl Fs for OsFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
-        Ok(Box::new(OsFile::locked(platform::file::open_or_create(path)?, path)?))
+        Ok(Box::new(OsFile::locked(platform::file::open_or_create(path)?, path, None)?))
     }
 
     fn find_exposed(&self, dir: &Path) -> Option<PathBuf> {
@@ -333,6 +333,8 @@ struct HeldLock {
     path: PathBuf,
     /// The device and the inode of the file, if the file system has constant ones.
     identity: Option<[u64; 2]>,
+    /// The lock on the file's directory, which still excludes others if the file is deleted.
+    _directory: Option<FileLock>,
 }
 
 impl OsFile {
@@ -342,11 +344,11 @@ impl OsFile {
     }
 
     /// Locks `file`, which was opened at `path`.
-    fn locked(file: File, path: &Path) -> io::Result<Self> {
+    fn locked(file: File, path: &Path, directory: Option<FileLock>) -> io::Result<Self> {
         let lock = FileLock::acquire(&file)?;
         let identity = platform::file::identity(&file).ok();
         let identity = identity.filter(|identity| !platform::file::is_displaced(*identity, path));
-        let lock = HeldLock { lock, path: path.to_owned(), identity };
+        let lock = HeldLock { lock, path: path.to_owned(), identity, _directory: directory };
         Ok(Self { lock: Some(lock), ..Self::new(file) })
     }
 
@@ -361,7 +363,7 @@ impl OsFile {
 
 impl FsFile for OsFile {
     fn check_lock(&self) -> Result<(), WalError> {
-        let Some(HeldLock { lock, path, identity }) = &self.lock else { return Ok(()) };
+        let Some(HeldLock { lock, path, identity, .. }) = &self.lock else { return Ok(()) };
         if lock.is_forked() {
             return Err(WalError::Forked { path: path.clone() });
         }

@@ -74,14 +74,18 @@ fn an_idle_log_notices_its_move() {
 }
 
 #[test]
-fn a_log_whose_lock_file_was_deleted_does_not_write_beside_its_successor() {
+fn a_log_whose_lock_file_was_deleted_stops_and_has_no_successor_until_it_is_closed() {
     let directory = tempfile::tempdir().unwrap();
     let mut first = open(directory.path());
     first.persist(&write(1, 1)).unwrap();
     fs::remove_file(directory.path().join("LOCK")).unwrap();
-    open(directory.path()).persist(&write(2, 1)).unwrap();
     let before = contents(directory.path());
+    // The first log may be in the middle of a write, which no check of its own could stop.
+    let second = Wal::open(directory.path(), ClusterId::named("orders"), NodeId::new(1).unwrap());
+    assert!(matches!(second, Err(WalError::Locked { .. })));
     let error = first.persist(&write(2, 9)).unwrap_err();
     assert!(error.to_string().contains("LOCK was moved, deleted"), "{error}");
-    assert!(contents(directory.path()) == before, "the successor's write was overwritten");
+    assert!(contents(directory.path()) == before, "the store has changed");
+    drop(first);
+    open(directory.path()).persist(&write(2, 1)).unwrap();
 }

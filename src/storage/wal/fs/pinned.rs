@@ -9,7 +9,7 @@ use super::{Fs, FsFile, OsFile, OsFs};
 use crate::{
     base::collections,
     storage::wal::WalError,
-    sys::platform::{Creator, Directory, OpenMode},
+    sys::platform::{Creator, Directory, FileLock, OpenMode},
 };
 
 /// The files in a directory and in its direct subdirectories.
@@ -101,8 +101,15 @@ impl Fs for PinnedFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
-        let file = self.directory.open_file(self.relative(path)?, OpenMode::WriteOrCreate)?;
-        let locked = OsFile::locked(file, path)?;
+        let relative = self.relative(path)?;
+        let directory = self.directory.open_file(Path::new(ITSELF), OpenMode::Read);
+        let directory_lock = match directory.and_then(|directory| FileLock::acquire(&directory)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            // NFS and Windows lock no directory. The lock on the file remains.
+            result => result.ok(),
+        };
+        let file = self.directory.open_file(relative, OpenMode::WriteOrCreate)?;
+        let locked = OsFile::locked(file, path, directory_lock)?;
         // A move at that moment would look like a file system without constant identities.
         self.check_pinned().map_err(io::Error::other)?;
         Ok(Box::new(locked))
