@@ -46,7 +46,7 @@ fn read(
     give_up: impl Fn(&str, Error) + Sync,
 ) -> Result<Tree, Failure> {
     // The reads below must see every write that has been acknowledged so far.
-    source.sync()?;
+    let synced = source.sync()?;
     let below = &options.below;
     // A tree needs the parent of each znode, and the summary counts a `--skip` subtree only if its
     // top is in the tree. Empty znodes therefore stand in for the ancestors of `below`, and for the
@@ -82,8 +82,9 @@ fn read(
     walk("read", options.scope(), visit, give_up);
     let znodes = std::mem::take(&mut lock().0);
     let mut tree = Tree::from_znodes(znodes)?;
-    // The servers compare this zxid with their own files before they join the import.
-    tree.zxid = tree.latest_change();
+    // The servers compare this zxid with their own files before they join the import. The znodes
+    // alone would not show that of a changed ACL.
+    tree.zxid = tree.latest_change().max(synced);
     Ok(tree)
 }
 

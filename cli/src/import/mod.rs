@@ -79,7 +79,12 @@ impl Import {
         options.certificate.clone_from(&cluster.certificate);
         if let Some(file) = &cluster.config {
             // No key of the file is ignored, and the options above take precedence over it.
-            options = ZooCfg::read(file, &[], options)?.options;
+            let cfg = ZooCfg::read(file, &[], options)?;
+            // This is no error, because `serve` may get the option that the message names.
+            if let Err(refusal) = cfg.check_restrictions(cfg.http.is_some()) {
+                console::log(format_args!("warning: `quorate serve` refuses this file: {refusal}"));
+            }
+            options = cfg.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
             // The operator must learn of this before stopping ZooKeeper, and not from `serve`.
             options.check_ports().map_err(Failure::failed)?;

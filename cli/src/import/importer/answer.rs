@@ -39,9 +39,19 @@ impl PendingResponse {
         self,
         extract: impl FnOnce(Response<'_>) -> Option<T>,
     ) -> Result<T, Error> {
+        self.take_with_zxid(|_, response| extract(response))
+    }
+
+    /// Like [`take`](Self::take), but `extract` also gets the server's last zxid.
+    pub(crate) fn take_with_zxid<T>(
+        self,
+        extract: impl FnOnce(i64, Response<'_>) -> Option<T>,
+    ) -> Result<T, Error> {
         let packet = self.packet.recv().map_err(|_| Error::Lost)?;
         match Response::decode(Some(self.op), &packet) {
-            Ok((header, response)) if header.err == 0 => extract(response).ok_or(Error::Malformed),
+            Ok((header, response)) if header.err == 0 => {
+                extract(header.zxid, response).ok_or(Error::Malformed)
+            }
             Ok((header, _)) => Err(Error::Refused(header.err)),
             Err(_) => Err(Error::Malformed),
         }

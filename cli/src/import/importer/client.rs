@@ -83,10 +83,12 @@ impl Client {
             .ok_or(Error::Lost)
     }
 
-    /// Ensures that later reads see every write that was acknowledged before this call.
-    pub(crate) fn sync(&self) -> Result<(), Error> {
+    /// Ensures that later reads see every write that was acknowledged before this call. Returns a
+    /// zxid up to which they see all.
+    pub(crate) fn sync(&self) -> Result<i64, Error> {
         let path = self.with_chroot("/");
-        self.send_request(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
+        self.send_request(&Request::Sync(PathRecord { path: &path }))?
+            .take_with_zxid(|zxid, _| Some(zxid))
     }
 
     /// Tries each server in turn, and begins no further round after one session timeout.

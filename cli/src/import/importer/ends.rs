@@ -42,7 +42,7 @@ impl Endpoints<'_> {
     /// Ensures that later reads on both sides see every write acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         self.from.sync()?;
-        self.to.sync()
+        self.to.sync().map(drop)
     }
 
     /// Reads a znode of the source, with the ACL that its copy must have.
@@ -100,11 +100,12 @@ impl Endpoints<'_> {
 }
 
 impl Source {
-    /// Ensures that later reads see every write that was acknowledged before this call.
-    pub(crate) fn sync(&self) -> Result<(), Error> {
+    /// Ensures that later reads see every write that was acknowledged before this call. Returns a
+    /// zxid up to which they see all.
+    pub(crate) fn sync(&self) -> Result<i64, Error> {
         match self {
             Self::Server(client) => client.sync(),
-            Self::Files(_) => Ok(()),
+            Self::Files(tree) => Ok(tree.zxid),
         }
     }
 

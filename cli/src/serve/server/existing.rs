@@ -32,19 +32,18 @@ pub(crate) struct ZooKeeperData {
 }
 
 impl ZooKeeperData {
-    /// Returns the data that the server must not hide, unless `--bootstrap-empty` gives it up. Call
-    /// it before opening the store, which would make the store look recent.
+    /// Returns the data that the server must not hide. Call it before opening the store, which
+    /// would make the store look recent.
     pub(super) fn to_preserve(options: &Options) -> Result<Option<Self>, String> {
-        let is_given_up = options.bootstrap_empty == Some(true);
         let found = match Self::find(options) {
             // The option also lets a server start that may not read ZooKeeper's files.
-            Err(_) if is_given_up => None,
+            Err(_) if options.bootstrap_empty == Some(true) => None,
             found => found?,
         };
         if let Some(existing) = &found {
             existing.check_older_than(options.data()?)?;
         }
-        Ok(if is_given_up { None } else { found })
+        Ok(found)
     }
 
     /// Looks in and around the data directory.

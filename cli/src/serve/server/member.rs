@@ -73,10 +73,17 @@ impl Member {
         let tcp_options =
             options.peer.as_ref().map(|_| options.tcp_options(logger, stop)).transpose()?;
         let zookeeper = ZooKeeperData::to_preserve(options)?;
-        let (store, role, unimported) = open_store(options, supervisor, zookeeper.as_ref())?;
+        // The option allows an empty cluster, but no import that lacks changes in these files.
+        let may_start_empty = options.bootstrap_empty == Some(true);
+        let forbids_bootstrap = if may_start_empty { None } else { zookeeper.as_ref() };
+        let (store, role, unimported) = open_store(options, supervisor, forbids_bootstrap)?;
         let has_state = store.restored.has_state();
         // A member with data has passed this comparison when it joined.
         let zookeeper_zxid = match &zookeeper {
+            // The option also lets a server start that may not read ZooKeeper's files.
+            Some(existing) if !has_state && may_start_empty => {
+                existing.last_change().unwrap_or(Zxid::ZERO)
+            }
             Some(existing) if !has_state => existing.last_change()?,
             _ => Zxid::ZERO,
         };

@@ -33,7 +33,7 @@ enum Scope {
 
 impl ZooCfg {
     /// Fails if the server would be more open than the file allows. The error names the keys.
-    pub(in crate::serve) fn check_restrictions(&self, serves_http: bool) -> Result<(), String> {
+    pub(crate) fn check_restrictions(&self, serves_http: bool) -> Result<(), String> {
         let options = &self.options;
         let allows_tls = options.member_tls != Some(false);
         let has_quorum_tls = allows_tls && options.zoo_cfg.quorum_tls.is_some();

@@ -37,6 +37,8 @@ fn a_server_with_later_changes_never_helps_an_import_to_serve() {
         assert!(log.contains("up to transaction 0x2") && log.contains("reach 0x3"), "{log}");
         assert!(log.contains("`quorate import --config"), "{log}");
     }
+    servers.start(2, &lines, &["--bootstrap-empty"]);
+    servers.wait_for_log(2, "reach 0x3");
     servers.wait_for_log(1, "until it has 2 voters (it has 1)");
 
     // These are the steps of the error.
