@@ -16,13 +16,14 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
 fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut options: Vec<(String, String)> = Vec::new();
     for (line, number) in text.replace("\r\n", "\n").split(['\n', '\r']).zip(1_u32..) {
-        let line = line.trim();
+        let line = line.trim_ascii();
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;
         }
         // The errors quote nothing, because the file may be that of a secret, passed by mistake.
-        let (name, value) = split(line);
-        let value = parse_value(value).map_err(|why| format!("line {number} {why}"))?;
+        let in_line = |why| format!("line {number} {why}");
+        let (name, value) = split(line).map_err(in_line)?;
+        let value = parse_value(value).map_err(in_line)?;
         if options.iter().any(|(earlier, _)| earlier == name) {
             return Err(format!("line {number} repeats an option: remove one of its lines"));
         }
@@ -32,11 +33,15 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 /// Splits a line at its first `=`, `:` or space.
-fn split(line: &str) -> (&str, &str) {
-    let is_separator = |letter: char| letter.is_whitespace() || matches!(letter, '=' | ':');
+fn split(line: &str) -> Result<(&str, &str), &'static str> {
+    let is_separator = |letter: char| letter.is_ascii_whitespace() || matches!(letter, '=' | ':');
     let (name, rest) = line.split_at(line.find(is_separator).unwrap_or(line.len()));
-    let rest = rest.trim_start();
-    (name, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start())
+    let rest = rest.trim_ascii_start();
+    // This may be an IPv6 address, whose first colon is no separator.
+    if rest.starts_with("::") {
+        return Err("has a value that starts with a colon: put `=` before it");
+    }
+    Ok((name, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_ascii_start()))
 }
 
 fn parse_value(text: &str) -> Result<String, &'static str> {
@@ -94,6 +99,7 @@ mod tests {
             ("# a \\comment\r\n! another\r user : ann lee \r\n", "ann lee"),
             ("user a:1,b=2", "a:1,b=2"),
             ("user =", ""),
+            ("user = ::1\u{a0}", "::1\u{a0}"),
             ("user = o'neil#1", "o'neil#1"),
             (r"user = CORP\\ann", r"CORP\ann"),
             (r"user = \u0022\u00e9\u0022\u0020", "\"\u{e9}\" "),
@@ -111,5 +117,6 @@ mod tests {
             let error = parse(&format!("\r\nuser = {value}")).unwrap_err();
             assert!(error.starts_with("line 2 "), "{value}: {error}");
         }
+        assert!(parse("connect ::1").is_err());
     }
 }

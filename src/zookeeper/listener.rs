@@ -137,6 +137,9 @@ impl Listener {
         options: ListenerOptions,
     ) -> Result<Self, ListenerError> {
         exposure::check(addresses, &options)?;
+        #[cfg(feature = "tls-no-provider")]
+        let options =
+            ListenerOptions { secure: options.secure.map(super::SecurePort::escaping), ..options };
         let port = |is_secure| move |socket| Port { socket, is_secure };
         let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]

@@ -46,6 +46,11 @@ impl SecurePort {
             logger: default_logger(),
         }
     }
+
+    /// Makes the logger escape the text that a client supplies, such as its certificate's names.
+    pub(super) fn escaping(self) -> Self {
+        Self { logger: crate::base::config::escaping_logger(self.logger), ..self }
+    }
 }
 
 /// Ignores the logger, which cannot be compared.
