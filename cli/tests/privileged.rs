@@ -114,6 +114,16 @@ fn a_server_without_a_secret_admits_only_its_own_user_and_root() {
     assert_exit(&set(stranger), 5, "set a secret");
     drop(alone);
 
+    // In its namespace, this server has the id under which it sees all other users.
+    let mut unmapped = Command::new("unshare");
+    unmapped.args(["--map-user=65534", "--map-group=65534", PROGRAM, "serve", "--id=1"]);
+    unmapped
+        .args(["--client=127.0.0.1:0", "--peer", &first, "--data"])
+        .arg(folder.path().join("unmapped"));
+    let unmapped = Background::start(&mut unmapped, folder.path().join("log-unmapped"));
+    assert_exit(&set(stranger), 5, "set a secret");
+    drop(unmapped);
+
     // A member does not talk to another user's process that listens at the address of a peer.
     // That process admits it, because it runs as root.
     let peers = format!("1={first},2={second}");

@@ -2,7 +2,7 @@
 //! machine with many connections.
 
 use std::{
-    io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::OwnedFd,
 };
@@ -17,7 +17,11 @@ use super::SocketOwner;
 
 /// A connection to the kernel. It stays open, so that a lookup needs no free file descriptor.
 #[derive(Debug)]
-pub(crate) struct SocketOwners(OwnedFd);
+pub(crate) struct SocketOwners {
+    kernel: OwnedFd,
+    /// Whether this process is in a user namespace, in which all outside users have one id.
+    has_unmapped_users: bool,
+}
 
 impl SocketOwners {
     /// Connects to the kernel, and tries a lookup of this process's own socket at `listening`.
@@ -31,13 +35,15 @@ impl SocketOwners {
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
+        let has_unmapped_users = fs::read_to_string("/proc/self/uid_map")
+            .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]));
         let tried = rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::DGRAM,
             SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
             Some(netlink::SOCK_DIAG),
         )
-        .map(Self)
+        .map(|kernel| Self { kernel, has_unmapped_users })
         .and_then(|this| this.look_up(listening, (unconnected, 0).into()).map(|_| this));
         match tried {
             Ok(this) => Ok(Some(this)),
@@ -63,15 +69,19 @@ impl SocketOwners {
         if socket.inode == 0 {
             return Ok(SocketOwner::Closed);
         }
+        // This process may have that id too, and would then trust everyone.
+        if self.has_unmapped_users && socket.user == UNMAPPED_USER {
+            return Ok(SocketOwner::Unknown);
+        }
         let is_trusted = socket.user == 0 || socket.user == rustix::process::geteuid().as_raw();
         Ok(if is_trusted { SocketOwner::Trusted } else { SocketOwner::Other(socket.user) })
     }
 
     fn look_up(&self, local: SocketAddr, peer: SocketAddr) -> Result<Socket, Errno> {
-        rustix::net::send(&self.0, &request(local, peer), SendFlags::empty())?;
+        rustix::net::send(&self.kernel, &request(local, peer), SendFlags::empty())?;
         // The kernel has answered when `send` returns. It cuts off the attributes that follow.
         let mut response = [0; 88];
-        rustix::net::recv(&self.0, &mut response, RecvFlags::empty())?;
+        rustix::net::recv(&self.kernel, &mut response, RecvFlags::empty())?;
         let short = |at: usize| [response[at], response[at + 1]];
         let word = |at: usize| std::array::from_fn(|byte| response[at + byte]);
         if u16::from_ne_bytes(short(4)) != SOCK_DIAG_BY_FAMILY {
@@ -122,6 +132,8 @@ fn request(local: SocketAddr, peer: SocketAddr) -> [u8; REQUEST_BYTES] {
     request
 }
 
+/// The kernel's default for `overflowuid`.
+const UNMAPPED_USER: u32 = 65_534;
 const REQUEST_BYTES: usize = 72;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;

@@ -23,6 +23,7 @@ pub(crate) enum SocketOwner {
     Other(u32),
     /// No process has the socket open any longer.
     Closed,
-    /// There is no such socket, as when a firewall has translated the address.
+    /// The user has no id in this process's namespace, or there is no such socket, as when a
+    /// firewall has translated the address.
     Unknown,
 }
