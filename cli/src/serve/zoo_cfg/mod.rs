@@ -29,7 +29,7 @@ use security::Restriction;
 pub(crate) struct ZooCfg {
     pub(crate) options: Options,
     /// The address for Prometheus.
-    pub(super) http: Option<ListenAddress>,
+    pub(crate) http: Option<ListenAddress>,
     /// Messages for the operator about keys that have no effect.
     pub(super) remarks: Vec<String>,
     /// The restrictions that the server cannot enforce.
