@@ -185,9 +185,11 @@ def finish(cluster: Cluster, old_rules: str, new_rules: str, old: str, new: str)
     member = commands[last].result("status")["member"]
     if has_new_rules:
         cluster.replace(last, old)
-        # The program keeps running, and prints why its member has stopped.
+        # The program keeps running, and prints why its member has stopped. If the member replays the new rules
+        # only after the program's first call, that call fails instead, and ends the program.
         remedy = f"start this member with release {new_rules}"
-        wait_until("the refusal of a late rollback", lambda: any(remedy in line for line in cluster.other_lines))
+        wait_until("the refusal of a late rollback",
+                   lambda: cluster.members[last].poll() == 1 or any(remedy in line for line in cluster.other_lines))
         cluster.members[last].kill()
         cluster.members[last].wait()
         cluster.start(last, new)
