@@ -157,7 +157,8 @@ impl Introduction {
             return vacancy == address;
         }
         // No vacancy is named for the address of a learner, or while a sender of 0.10 is still
-        // connected to a removed id at that address, such as the one under which a founder bootstraps.
+        // connected to a removed id at that address, such as the one under which a founder
+        // bootstraps.
         self.peers
             .iter()
             .any(|peer| peer.is_member && peer.is_unreachable && peer.location.name() == address)
