@@ -165,7 +165,8 @@ impl Controller {
 
     /// Returns the founder address or seed that belongs to `peer`.
     fn configured_address(&self, peer: &Introduction) -> Option<&String> {
-        self.founders().iter().chain(&self.settings.seeds).find(|address| {
+        // Instances that have each run alone list only themselves, whatever `founders` says now.
+        self.founders().iter().chain(self.settings.addresses()).find(|address| {
             *address == peer.location.name()
                 || self.peers.responders(address).any(|other| other.nonce == peer.nonce)
         })

@@ -84,7 +84,10 @@ fn sole_voters_that_become_peers_refuse_clients() {
     // Each directory first gets a cluster of its own.
     for address in &at {
         let alone = world.builder(address, address).founders([address]).start();
-        ready(&[&alone.expect("the options are right")]);
+        let alone = alone.expect("the options are right");
+        until("it has listed itself as the voter", || {
+            alone.client().status().wait().ok()?.voter_list.addresses.pop_first()
+        });
     }
     // Both then restart as founders of one cluster, and find each other.
     let [first, second] = at.each_ref().map(|it| world.start(it, it));
