@@ -1,6 +1,7 @@
 //! A log whose files or directory are deleted, moved or replaced while it is open.
 
 #![expect(clippy::disallowed_methods, reason = "the log has real files")]
+#![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 
