@@ -211,6 +211,15 @@ mod tests {
     }
 
     #[test]
+    fn a_command_that_gives_up_leaves_a_request_that_was_written_by_hand() {
+        let dir = tempfile::tempdir().unwrap();
+        let command = CommandRequest::submit(dir.path(), "ASK", "a").unwrap();
+        fs::write(dir.path().join("ASK"), "").unwrap();
+        drop(command);
+        assert_eq!(names(dir.path()), ["ASK"]);
+    }
+
+    #[test]
     fn the_last_command_that_gives_up_removes_the_notice() {
         let dir = tempfile::tempdir().unwrap();
         let [first, second] =

@@ -154,6 +154,13 @@ mod tests {
     }
 
     #[test]
+    fn a_challenge_has_the_documented_head_and_a_fresh_nonce() {
+        let [first, second] = [(); 2].map(|()| challenge().unwrap());
+        assert_eq!(first[..8], *b"QRTN\x01\0\0\0");
+        assert_ne!(first[8..40], second[8..40]);
+    }
+
+    #[test]
     fn a_short_secret_is_refused_and_none_is_shown() {
         let refused = ClusterSecret::new("0123456789abcde");
         assert!(matches!(refused, Err(TcpError::ShortSecret { actual: 15, min: 16 })));
