@@ -168,14 +168,15 @@ fn a_schedule_that_may_not_delete_its_claim_ends_as_a_leader_does() {
     // Under later rules, a session may always delete its claim.
     let old_rules = |config: ConfigBuilder| config.release(Release::V0_9);
     let mut fleet = Fleet::of(Cluster::builder().nodes(1).config(old_rules));
+    let remote = super::fixtures::add_remote_client(&mut fleet);
     let log = capture_log(&fleet);
     fleet.wait(fleet.service(0).put("/app", "")).unwrap();
     let rights = Rights::READ | Rights::WRITE | Rights::CREATE;
     let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
     fleet.wait(fleet.client(0).set_acl(&"/app".parse().unwrap(), acl, None)).unwrap();
     let runs = Log::new();
-    let calls = [(); 2].map(|()| {
-        let service = fleet.service(0).with_failure_policy(Log::new().policy());
+    let calls = [0, remote].map(|index| {
+        let service = fleet.service(index).with_failure_policy(Log::new().policy());
         schedule(&mut fleet, &service, &runs)
     });
     // The first handover, which comes after 32 runs, needs the deletion.
